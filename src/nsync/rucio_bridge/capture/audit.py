@@ -29,16 +29,6 @@ survives a restart. The node applies the changesets of others between the parts.
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions of this
 database have ended that were running when the mark was first seen.
-
-Words:
-
-    outbox     the table that names the changed rows which the node has yet to publish
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    changeset  changes that an instance has signed together, and that take effect as a whole
 """
 
 from __future__ import annotations

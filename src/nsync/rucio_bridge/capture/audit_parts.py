@@ -7,15 +7,6 @@ with the catalogue.
 The catalogue is walked too, to find what has lost its row. It stores facts in three ways: as
 entries; as *packed* files, which came in bulk and have no entries; and in *runs*, the ops that have
 added replicas to many packed files at once.
-
-Words:
-
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    outbox     the table that names the changed rows which the node has yet to publish
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    link       an attachment, archive member or replica
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
 """
 
 from __future__ import annotations

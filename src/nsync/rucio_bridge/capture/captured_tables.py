@@ -9,15 +9,6 @@ Rows are captured if they may be shared: those in shared scopes, and those of DI
 catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. So are all
 RSEs. An update is captured only if it changes a listed column, or whether a replica is protected.
 In the end the drain decides what is shared.
-
-Words:
-
-    outbox     the table that names the changed rows which the node has yet to publish
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
 """
 
 from __future__ import annotations

@@ -9,23 +9,6 @@ this list does.
 
 A drain reads rows in three forms: as sheets, as runs, and all others one by one, as *single facts*.
 The names are kept compressed in memory, since there can be millions.
-
-Words:
-
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    outbox     the table that names the changed rows which the node has yet to publish
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    statement  one signed change, which sets a value or *retracts* it
-    withheld   present in this Rucio, but not published
-    sheet      many new files that are published together, encoded by column
-    run        the same kind of change to many files, published together: to their columns, or to
-               their replicas at one RSE
-    packed     said of a file that sheets and runs describe fully, so that it has no stored entry
-    sums       stored totals of the files in a collection, one for each *range* of names
-    verdict    the result of checking whether a collection is complete here
 """
 
 from __future__ import annotations

@@ -13,15 +13,6 @@ of cms in that scope.
 
 `outgoing.grants.upkeep` asks here whether the grants have changed, and `outgoing.options` puts the
 shared scopes into effect.
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

@@ -5,15 +5,6 @@ For example, a user attaches a file to a shared dataset. In the same transaction
 names of both into the outbox. The node later reads that row of Rucio, and publishes it.
 
 Triggers, polls and audits fill it by their own SQL. `captured_tables` describes its columns.
-
-Words:
-
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    audit      a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations

@@ -6,15 +6,6 @@ warn of public files that nobody else can read.
 
 For example, atlas shares the RSE DISK and not TAPE. A public file that is available only at TAPE is
 counted for TAPE as `NotShared`, since cms sees its name and no replica. A file at both is not.
-
-Words:
-
-    own          in a scope of this organisation, which is its *home*; the opposite is *foreign*
-    shared RSE   an RSE of this instance whose replicas are published
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
-    sums         stored totals of the files in a collection, one for each *range* of names
-    placement    all that decides where a file counts in the sums, such as its scope and its
-                 replicas
 """
 
 from __future__ import annotations

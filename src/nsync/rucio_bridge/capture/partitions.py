@@ -4,10 +4,6 @@ PostgreSQL (R7.1).
 A trigger for statements fires only for the table that the statement names. So each partition gets
 the triggers of its table too. A partition that is dropped or detached fires none: the node notices
 that it is gone, and requests an audit.
-
-Words:
-
-    audit  a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations

@@ -23,15 +23,6 @@ agree with the catalogue, so nothing is published.
 A sweep puts at most ROWS_MAX rows into one changeset, and goes on in the next transaction. Its
 mark, which says how far it has come, is stored in the transaction that fills the outbox. Rucio has
 no index on `updated_at`, except for open data, so a sweep reads all shared rows (`ScopeRows`).
-
-Words:
-
-    outbox     the table that names the changed rows which the node has yet to publish
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    bridge     the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

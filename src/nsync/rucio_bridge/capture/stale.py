@@ -20,19 +20,6 @@ A new reader of the outbox must add what it has read to the drained names (`drai
 tests/rucio_bridge/capture/test_stale.py compares the marks. No other code may mark, with two
 exceptions for counts: the store marks a dataset when a check or a hold state about it arrives, and
 the table of counts marks the datasets that a container gains or loses.
-
-Words:
-
-    sums       stored totals of the files in a collection, one for each *range* of names
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    outbox     the table that names the changed rows which the node has yet to publish
-    sheet      many new files that are published together, encoded by column
-    run        the same kind of change to many files, published together
-    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

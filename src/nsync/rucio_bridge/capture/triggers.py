@@ -8,12 +8,6 @@ triggers must be dropped before nsync's tables.
 A trigger is recognised by its text, which tells those of an older nsync from the present ones.
 Whoever makes a trigger requests a full audit in the same transaction: it finds what changed while
 there was no trigger.
-
-Words:
-
-    outbox  the table that names the changed rows which the node has yet to publish
-    audit   a scan of Rucio's tables for changes that no trigger has reported
-    bridge  the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

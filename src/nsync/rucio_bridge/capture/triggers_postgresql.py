@@ -12,14 +12,6 @@ matter who writes into Rucio's tables.
 
 For example, a user at atlas changes the metadata of a thousand shared files with one UPDATE. The
 trigger fires once, and captures them all. An update of only their access times captures nothing.
-
-Words:
-
-    outbox         the table that names the changed rows which the node has yet to publish
-    audit          a scan of Rucio's tables for changes that no trigger has reported
-    bridge         the part of nsync that reads and writes Rucio's tables
-    capture        to put the name of a changed row into the outbox
-    shared column  a column whose values are published; `captured_tables` lists them
 """
 
 from __future__ import annotations

@@ -3,11 +3,6 @@
 A collection may hold DIDs of other homes. So "the home" is that of the DID at fault, which need not
 be the home of the collection. It is never the instance that has made the DID under a grant, nor one
 whose organisation has ended and has been taken over by an heir.
-
-Words:
-
-    home   the organisation that owns a scope; for all others its DIDs are *foreign*
-    grant  a home's permission for another instance, the *grantee*, to write in its scope
 """
 
 from __future__ import annotations

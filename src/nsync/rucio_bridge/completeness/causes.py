@@ -5,17 +5,6 @@ Each kind of reason is a *cause*, such as "unreadable", and each occurrence is a
 of a dataset of atlas have no readable replica at cms, that is one cause with 50 cases. The verdict
 names the first case, counts the others, and says who must act. `inspection` and `digests` find the
 cases.
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
-               that others can check their rows
-    verdict    the result of a comparison: complete, incomplete or not compared
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    withheld   present in this Rucio, but not published
-    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

@@ -6,17 +6,6 @@ rows differ from the catalogue.
 
 The digests come from Rucio's rows. The catalogue is read only for rows that may have more, or
 something else, than what is shared.
-
-Words:
-
-    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
-               that others can check their rows
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    withheld   present in this Rucio, but not published
-    parked     received, but not written, because it does not fit this Rucio
-    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations

@@ -9,14 +9,6 @@ or whether a daemon has deleted a row there. So the removal takes effect, and is
 It takes effect with whatever changeset of the home has seen it first (R5.6), so only the statements
 tell its author. A note says since when they count, and `Retractions.missing` reads the rest from
 the logs. A *record* is here an own DID that is open data, or a draft.
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    statement  one signed change, which sets a value or *retracts* it
-    log        the signed changes of one instance
 """
 
 from __future__ import annotations

@@ -11,13 +11,6 @@ necromancer marks the file as lost. The undertaker detaches as a user does, and 
 removes the lifetime or the row of the DID. So the drain notes these links in `nsync_expired`.
 
 A collection that is erased leaves no row to judge by. So the last public ones are stored by name.
-
-Words:
-
-    link    an attachment, archive member or replica
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

@@ -6,15 +6,6 @@ cms says so.
 
 The inventory of a container is made from the rows of its home. These rows follow each loss of
 another home, so only the inventories of that other home can tell that something is missing.
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
-               that others can check their rows
-    record     a DID that has an open-data state of its own. Its *document* describes it
-    sums       stored totals of the files in a collection, one for each *range* of names
-    reader     somebody who reads PUBLIC data without an account
 """
 
 from __future__ import annotations

@@ -7,16 +7,6 @@ The node usually notices a change when it writes the row. In these three cases i
   that a replica has gone or was bad, the row is one from a backup.
 - That log may also say what is written into no own row, such as the address of an RSE. An audit
   then states the rows again.
-
-Words:
-
-    changeset    changes that an instance has signed together, and that take effect as a whole
-    log          the signed changes of one instance
-    statement    one signed change, which sets a value or *retracts* it
-    home         the organisation that owns a scope; for all others its DIDs are *foreign*
-    holder       an instance that has a copy of the data
-    audit        a scan of Rucio's tables for changes that no trigger has reported
-    unconfirmed  said of a replica whose row came from a backup, until somebody finds its bytes
 """
 
 from __future__ import annotations

@@ -2,14 +2,6 @@
 
 For a collection this is the node's last result, unless a user has changed the collection since. A
 file is compared with the catalogue when it is asked for.
-
-Words:
-
-    verdict    the result of a comparison: complete, incomplete or not compared
-    outbox     the table that names the changed rows which the node has yet to publish
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    sums       stored totals of the files in a collection, one for each *range* of names
 """
 
 from __future__ import annotations

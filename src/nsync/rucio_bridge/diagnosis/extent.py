@@ -6,12 +6,6 @@ above it.
 The content of a small DID is listed. That of a large one is never read. There the few facts that
 wait are followed upwards to their collections, so a report costs by what waits, and not by the size
 of the record.
-
-Words:
-
-    fact  a scope, DID, attachment, archive member, RSE or replica
-    link  an attachment, archive member or replica
-    log   the signed changes of one instance
 """
 
 from __future__ import annotations

@@ -3,12 +3,6 @@
 `pg_locks` lists the locks of tables, but not those of rows. It only shows for which transaction
 somebody waits. So a second connection looks for a locked row as the node does, and waits for it for
 a moment, holding no other row. It writes nothing, but its role must be allowed to lock rows.
-
-Words:
-
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    parked     received, but not written, because it does not fit this Rucio
-    batch      facts that are parked together
 """
 
 from __future__ import annotations

@@ -4,16 +4,6 @@ This is the first step of an incoming change. To *apply* a changeset is to merge
 the catalogue, and then to write the changed entries into Rucio's rows (`row_writer`). Both happen
 in one transaction (R7.3).
 
-Words:
-
-    changeset    statements that take effect together or not at all
-    author       a signing key; its changesets form one log, and are applied in order
-    branch       one continuation of a log; there are several after a restore from a backup
-    catalogue    the state of the shared namespace; it has an *entry* for each fact that it shows
-    net result   the difference that several changesets make together
-    parked       stored with a reason instead of being written into Rucio, and tried again later
-    void         without effect, because the author lacked the permission
-
 cms was offline while atlas changed the title of a dataset 100 times. `apply_together` merges the
 100 changesets, and writes only the last title. If anything of a net result does not fit, all is
 undone. `apply_one` then applies the changesets singly, so that only the right one is parked.

@@ -8,22 +8,6 @@ and which stay (R5.7).
 After the first fact that does not fit, nothing more is written. The remaining facts are only
 checked, so that the operator learns all reasons at once. Then the savepoint is rolled back.
 
-Words:
-
-    entry        the state of a fact in the catalogue; a row is read as an entry too
-    part         as many changed facts as are in memory at once; a changeset may have millions
-    batch        facts that are written or parked together, usually those of one changeset
-    park         to store a fact with a reason instead of writing its row; it is tried again later
-    refuse       to note that a fact does not fit, which makes the attempt fail
-    wait alone   to be parked while the rest of the batch is written
-    sheet, run   compact forms of many new files, and of the same kind of change to many files
-    link         an attachment, a constituent (the member of an archive) or a replica
-    twin         a private row of this Rucio that has the name of a shared DID
-    leftover     a row that stays although its fact has left the namespace
-    kept copy    a replica that this site retains after its home has stopped sharing the file
-    drain        the pass that reads the rows which local users have changed, and publishes them
-    captured     said of changes that a drain has just read from the rows here
-
 The writer of each kind of fact gets three arguments: `desired` has the entries to write, `gone` the
 facts that have left the namespace, and `actual` the present rows.
 """

@@ -1,12 +1,4 @@
-"""Stores which logs lag, and writes the PUBLIC states that have waited for them (R7.21).
-
-Words:
-
-    log        the signed changes of one instance
-    behind     said of a node that has not applied all that is known to be in the logs. Such a log
-               *lags*
-    postponed  said of a PUBLIC state that is not written until the node has caught up with all logs
-"""
+"""Stores which logs lag, and writes the PUBLIC states that have waited for them (R7.21)."""
 
 from __future__ import annotations
 

@@ -9,17 +9,6 @@ atlas publishes a dataset with a DOI that a private DID of cms already has. The 
 the dataset, and tells the operator to give the private DID another DOI. A refused fact is parked.
 It is never dropped, and it never replaces a local row.
 
-Words:
-
-    entry           the state of a fact in the catalogue; a row is read as an entry too
-    parked          stored with a reason instead of being written into Rucio, and tried again later
-    home            the organisation that owns a scope; for all others the scope is *foreign*
-    origin          the instance that first published a DID
-    end             a DID or RSE that an attachment, constituent or replica connects
-    private scope   a scope of local users that has the name of a foreign scope
-    twin            a private row of this Rucio that has the name of a shared DID (`twins`)
-    hidden          said of a foreign DID that the operator keeps out of this Rucio
-
 Foreign rows belong to accounts that nsync makes for the other members, so these must fit too.
 """
 

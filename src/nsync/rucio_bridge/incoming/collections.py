@@ -4,10 +4,6 @@ Rucio's own `set_status` handles one collection at a time. It does not correct l
 events when a file goes with its last replica, or when a dataset below a container changes. So after
 the rows of a changeset are written, the sizes are computed of all closed collections that
 changed, and of those above them. The owners of rules are notified of a close, as by Rucio.
-
-Words:
-
-    changeset  changes that an instance has signed together, and that take effect as a whole
 """
 
 from __future__ import annotations

@@ -2,10 +2,6 @@
 
 The database copies what Rucio copies from a DID into its attachments and replicas: types, sizes and
 checksums. So a row whose DID is missing is not written, and the caller learns which one.
-
-Words:
-
-    changeset  changes that an instance has signed together, and that take effect as a whole
 """
 
 from __future__ import annotations

@@ -5,18 +5,6 @@ cms has parked a changeset of atlas with the dataset d, because a DID of cms has
 Later, atlas attaches d to a container. That attachment can have no row while d has none. So cms
 must either write both changesets together, or park the second one too.
 
-Words:
-
-    parked       stored with a reason instead of being written into Rucio, and tried again later
-    batch        facts that were parked together, usually those of one changeset
-    cause        a parked fact that does not fit itself; the rest of its batch only waits for it
-    blocked      said of a batch that cannot be written, because its causes are still there
-    wait alone   to be parked while the rest of the changeset is written
-    changes      the facts that this transaction is to write; they are read in *parts*
-    link, end    an attachment, constituent or replica, and a DID or RSE that it connects
-    touch        the changes touch a parked fact if they contain it, or a link to it
-    join         to add all facts of a parked batch to the changes, so that they are tried too
-
 A parked batch may have a million facts, and a small change must stay cheap. So a batch that the
 changes touch is joined only if that can help:
 

@@ -8,17 +8,6 @@ which this instance may not write.
 A row may also differ for good, as when its value is withheld. So `Publisher.without_overwriting`
 lets a drain examine the rows that were found, and tries again. Those that have not changed since
 are written. If users go on changing them, the batch is parked.
-
-Words:
-
-    batch      facts that are written or parked together
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    withheld   present in this Rucio, but not published
-    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

@@ -3,14 +3,6 @@
 Both are one file, but no other place has these values. So no changeset replaces or deletes them.
 A value that any log has ever stated for its field is not among them, so that its home can correct
 it. A redacted value that this member never saw cannot have come into its rows from a log.
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    log        the signed changes of one instance
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    redacted   removed from the logs by the home. Such a value is *barred*: it must not be published
-               again
 """
 
 from __future__ import annotations

@@ -10,22 +10,6 @@ write these facts within a savepoint. If that fails, it takes the first of these
 
 A batch is also parked if others go on using its rows, so that the catalogue never waits long for
 Rucio. Writing the same entries twice changes nothing, so a parked batch can simply be tried again.
-
-Words:
-
-    entry        the state of a fact in the catalogue
-    batch        facts that are written or parked together, usually those of one changeset
-    park         to store a fact with a reason instead of writing its row; it is tried again later
-    refuse       to find in an attempt that a fact does not fit this Rucio
-    wait alone   to be parked while the rest of the batch is written
-    sheet, run   compact forms of many new files, and of the same kind of change to many files
-    drain        the pass that reads the rows which local users have changed, and publishes them
-    captured     said of changes that a drain has just read from the rows here
-    net result   the difference that several changesets make together (`applier`)
-    leftover     a row that stays although its fact has left the namespace
-    stale        said of a sum, comparison or count that the node must compute again
-    outdated     said of a DID whose rows lack a change; readers get "cannot tell" for it
-    withheld     said of a local file or value that cannot be shared
 """
 
 from __future__ import annotations

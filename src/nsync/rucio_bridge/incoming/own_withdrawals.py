@@ -2,14 +2,6 @@
 
 This matters to a restored database, to an heir, and to a second instance of the organisation.
 Other instances only look after their leftover rows here.
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    log        the signed changes of one instance
-    withdrawn  taken out of the shared namespace by the operator of its home
-    heir       whoever takes over from an organisation that has ended
-    leftover   a row that stays although its fact has left the namespace
 """
 
 from __future__ import annotations

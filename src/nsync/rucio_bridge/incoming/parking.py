@@ -5,24 +5,6 @@ collects the facts that do not fit in its `Refusals`. If there are any, the atte
 Then either `leave_out` lets these facts wait alone, and another attempt writes the rest, or
 `park_all` parks the whole changeset.
 
-Words:
-
-    park         to store a fact with a reason instead of writing its row; it is tried again later
-    unpark       to delete that note
-    refuse       to find in an attempt that a fact does not fit
-    batch        facts that are parked together, usually those of one changeset. A WHOLE batch is
-                 written together or not at all, and a PARTIAL one fact by fact.
-    part         as many changed facts as are in memory at once, each with its entry
-    entry        the state of a fact in the catalogue; None if the fact has left the namespace
-    link, end    an attachment, constituent or replica, and a DID or RSE that it connects
-    wait alone   to be parked while the rest of the batch is written
-    dependant    a link that would fit, but waits for one of its ends
-    twin         a private row of this Rucio that has the name of a shared DID (`twins`)
-    leftover     a row that stays although its fact has left the namespace (`removals`)
-    outdated     said of a DID whose rows lack a parked change; readers get "cannot tell" for it
-    captured     said of changes that were just read from the rows here, to be published
-    drain        the pass that publishes the changes of local users
-
 Three kinds of facts wait alone: a foreign RSE, a DID that has a twin, and the facts of a batch that
 the operator has accepted partially. Their dependants wait with them.
 

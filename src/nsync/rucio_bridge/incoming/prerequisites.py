@@ -2,11 +2,6 @@
 read-only RSEs (R7.3, R7.4).
 
 These are few rows with side effects, so Rucio's own functions write them, in the bridge's session.
-
-Words:
-
-    home    the organisation that owns a scope; for all others its DIDs are *foreign*
-    bridge  the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

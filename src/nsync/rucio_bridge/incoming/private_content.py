@@ -9,20 +9,6 @@ drain decides whether they are shared.
 
 Only the links count that *pass* an open-data state on to their child: those within one home, and
 those that the child's home has made or permitted (`store.inheritance`).
-
-Words:
-
-    own        in a scope of this organisation, which is its *home*; the opposite is *foreign*
-    link       an attachment of a *child* to its *parent*
-    shared     shown by the catalogue; a row that is not shared is *private*
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    outbox     the table that names the changed rows which the node has yet to publish
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    parked     received, but not written, because it does not fit this Rucio
-    postponed  said of a PUBLIC state that is not written until the node has caught up with all logs
 """
 
 from __future__ import annotations

@@ -14,18 +14,6 @@ atlas erases the file f, and a rule at cms holds a copy of it. The row of f stay
 leftover, with a reason that tells the operator what needs it. It is never published again by
 itself. If atlas has withdrawn f, the reason says so, and the document and the shared metadata are
 deleted.
-
-Words:
-
-    leftover    a row that stays although its fact has left the namespace
-    own         in a scope of this organisation, which is its *home*; the opposite is *foreign*
-    grantee     an instance that may write in a scope of another organisation
-    link, end   an attachment or a constituent (the member of an archive), and a DID that it joins
-    state       to sign that a fact exists; to *retract* is to sign that it no longer does
-    slot        the last statement of one author about one fact
-    withdraw    to take an own DID out of the federation with `nsync did withdraw`
-    captured    said of changes that were just read from the rows here, to be published
-    doubtful    said of a value that looks personal, and was therefore not published (R7.28)
 """
 
 from __future__ import annotations

@@ -12,13 +12,6 @@ All later changesets wait meanwhile. So it gives up after a few seconds, and the
 
 Users who never pause would keep a large batch from ever having all its rows. So as a last resort a
 retry, or a large batch, blocks the writers of their table (`_try_without_writers`).
-
-Words:
-
-    batch      facts that are written or parked together
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

@@ -1,13 +1,4 @@
-"""Writes the changes of the catalogue into Rucio's rows.
-
-Words:
-
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    batch      facts that are written or parked together
-    parked     received, but not written, because it does not fit this Rucio
-"""
+"""Writes the changes of the catalogue into Rucio's rows."""
 
 from __future__ import annotations
 

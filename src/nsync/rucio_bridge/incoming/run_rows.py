@@ -3,11 +3,6 @@ through the writer of all others.
 
 This is only for files that fit without exception. Otherwise their facts are listed, and written one
 by one (`materialise`).
-
-Words:
-
-    run   the same kind of change to many files, published together
-    fact  a scope, DID, attachment, archive member, RSE or replica
 """
 
 from __future__ import annotations

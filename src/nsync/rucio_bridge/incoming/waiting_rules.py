@@ -3,13 +3,6 @@
 Rucio's judge copies what was attached to a collection under a rule, once a row of `updated_dids`
 names that collection. The rest of a lagging log may detach it again. So that row waits, and the
 collection is noted instead.
-
-Words:
-
-    behind  said of a node that has not applied all that is known to be in the logs. Such a log
-            *lags*
-    log     the signed changes of one instance
-    judge   Rucio's daemon that applies rules to new content
 """
 
 from __future__ import annotations

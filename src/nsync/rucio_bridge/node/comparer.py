@@ -10,17 +10,6 @@ comparison. `completeness.inspection` does the comparing.
 `read_due` reads the rows without a lock, which can take a minute for a very large new collection.
 In a short transaction, `record` then stores each result, unless the collection was marked again in
 the meantime.
-
-Words:
-
-    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
-               that others can check their rows
-    verdict    the result of a comparison: complete, incomplete or not compared
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    sums       stored totals of the files in a collection, one for each *range* of names
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    op         one numbered item of a log, which holds statements
-    outbox     the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

@@ -3,13 +3,6 @@ back (R7.23).
 
 Nobody sees what is signed in it. It writes the logs, so it takes the write lock as a node does. It
 ends early when it is in somebody's way (`store.sql.giving_way`).
-
-Words:
-
-    log        the signed changes of one instance
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    parked     received, but not written, because it does not fit this Rucio
-    batch      facts that are parked together
 """
 
 from __future__ import annotations

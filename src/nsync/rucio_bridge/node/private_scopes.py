@@ -9,12 +9,6 @@ round: it tries the batch when it is applied (`incoming.joining`).
 
 Nothing is read out of the stored reason. If the advice has changed, or a release words it
 otherwise, the batch is tried once, which stores the new text.
-
-Words:
-
-    parked  received, but not written, because it does not fit this Rucio
-    batch   facts that are parked together
-    round   one pass in which the node tries all parked batches again
 """
 
 from __future__ import annotations

@@ -3,12 +3,6 @@
 A round is done in short pieces. Between them the node does its other work, so that the suspension
 of a record never waits for a whole round. `retry_schedule` decides whether a batch is worth a try.
 A try is *in vain* if the batch stays parked.
-
-Words:
-
-    parked  received, but not written, because it does not fit this Rucio
-    batch   facts that are parked together
-    round   one pass in which the node tries all parked batches again
 """
 
 from __future__ import annotations

@@ -3,13 +3,6 @@
 Any of these can change at any restart, so a node checks these things whenever it starts. It does
 the work in the transaction in which it publishes, so that it survives a crash. Repairs that are
 needed only once are in `upgrades`.
-
-Words:
-
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
-    log     the signed changes of one instance
 """
 
 from __future__ import annotations

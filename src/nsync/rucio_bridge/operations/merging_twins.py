@@ -5,12 +5,6 @@ row at atlas is the shared d1. The operator first sees a plan of what that expos
 
 This instance states the DID too, so the logs keep the decision. If it may not, the row passes to
 the account of the DID's origin, as if nsync had written it.
-
-Words:
-
-    twin    a private row that only has the name of another instance's DID
-    origin  the instance that first published a DID
-    log     the signed changes of one instance
 """
 
 from __future__ import annotations

@@ -10,13 +10,6 @@ withdraws the former one.
 
 Before `web.uploads.publishing` makes uploaded records PUBLIC, it asks `forecast` what the node
 would do with them.
-
-Words:
-
-    bridge     the part of nsync that reads and writes Rucio's tables
-    import     a copy of records from another catalogue into this Rucio, as its own data
-    record     a DID that has an open-data state of its own. Its *document* describes it
-    withdrawn  taken out of the shared namespace by the operator of its home
 """
 
 from nsync.rucio_bridge.capture.outbox import capture_again

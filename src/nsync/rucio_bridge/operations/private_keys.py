@@ -6,13 +6,6 @@ doubtful. For example, atlas has the pattern `internal_*`. Before it ends that p
 sees each key that would then be published.
 
 Both steps read only the rows of shared scopes and of DIDs that the catalogue shows.
-
-Words:
-
-    doubtful   said of a value that may be private, and stays here until the operator decides
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    audit      a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations

@@ -5,14 +5,6 @@ For example, cms has added files to a record of atlas, and has then removed them
 
 The home states the missing DIDs and links itself, so no daemon of a grantee can remove these again.
 It states no replica, so a file whose bytes are gone makes the record incomplete.
-
-Words:
-
-    record  a DID that has an open-data state of its own. Its *document* describes it
-    home    the organisation that owns a scope; for all others its DIDs are *foreign*
-    grant   a home's permission for another instance, the *grantee*, to write in its scope
-    log     the signed changes of one instance
-    link    an attachment, archive member or replica
 """
 
 from __future__ import annotations

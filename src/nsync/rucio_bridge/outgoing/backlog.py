@@ -13,15 +13,6 @@ a withdrawal takes its group in place of these, however large it is.
 
 A transaction is known by PostgreSQL's `xmin` of its rows in the outbox. On SQLite, Rucio has
 neither documents nor JSON metadata.
-
-Words:
-
-    drain       one pass that compares the rows named in the outbox with the shared state, and
-                publishes the differences
-    outbox      the table that names the changed rows which the node has yet to publish
-    record      a DID that has an open-data state of its own. Its *document* describes it
-    suspension  the change of an open-data state to SUSPENDED
-    withdrawn   taken out of the shared namespace by the operator of its home
 """
 
 from __future__ import annotations

@@ -2,17 +2,6 @@
 
 `drift.new_grants` lists these changes as withheld, each with a digest of what it would state. One
 stays local for as long as its row says the same, so a field that is set anew is published.
-
-Words:
-
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    withheld   present in this Rucio, but not published
-    statement  one signed change, which sets a value or *retracts* it
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    digest     a hash of a changed value, or a constant for a row that was made or removed
 """
 
 from __future__ import annotations

@@ -9,14 +9,6 @@ Whatever is withheld must be listed with its reason, and only the drain does tha
     suspect of being private (`doubts`)       its file is left to the drain
     barred by a redaction                     the same
     refused by peers, or too long for a run   the same
-
-Words:
-
-    sheet   many new files that are published together, encoded by column
-    run     the same kind of change to many files, published together
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    packed  said of a file that sheets and runs describe fully
 """
 
 from __future__ import annotations

@@ -3,16 +3,6 @@
 An import signs nothing. In its own transaction, it changes the list of withdrawn DIDs and leaves a
 row in the outbox. The drain then states the withdrawal in the changeset that detaches the file, so
 no holder takes a correction for a loss, whenever a process ends.
-
-Words:
-
-    import     a copy of records from another catalogue into this Rucio, as its own data
-    withdrawn  taken out of the shared namespace by the operator of its home
-    outbox     the table that names the changed rows which the node has yet to publish
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    holder     an instance that has a copy of the data
 """
 
 from __future__ import annotations

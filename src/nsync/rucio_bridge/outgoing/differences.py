@@ -1,12 +1,5 @@
 """Compares a row with the catalogue's entry, and returns the statements that say the difference.
 Pure.
-
-Words:
-
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    statement  one signed change, which sets a value or *retracts* it
 """
 
 from __future__ import annotations

@@ -1,15 +1,6 @@
 """Keeps doubtful values out of a drain, and notes the keys that were published before (R7.28).
 
 Sheets and runs leave each file with a suspect value to the drain, so all of them pass here.
-
-Words:
-
-    doubtful  said of a value that may be private, and is therefore not published
-    pattern   an item of `private_metadata`, which names the keys that stay private
-    drain     one pass that compares the rows named in the outbox with the shared state, and
-              publishes the differences
-    sheet     many new files that are published together, encoded by column
-    run       the same kind of change to many files, published together
 """
 
 from __future__ import annotations

@@ -1,13 +1,6 @@
 """Tells what the node would do with records that the present transaction makes PUBLIC (R9.10).
 
 It runs the node's own drain on these records, and undoes what that writes. Nothing is signed.
-
-Words:
-
-    record  a DID that has an open-data state of its own. Its *document* describes it
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

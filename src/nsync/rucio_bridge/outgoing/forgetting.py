@@ -1,10 +1,4 @@
-"""Retracts what an instance has published (`nsync leave --forget`). Its Rucio stays as it is.
-
-Words:
-
-    statement  one signed change, which sets a value or *retracts* it
-    log        the signed changes of one instance
-"""
+"""Retracts what an instance has published (`nsync leave --forget`). Its Rucio stays as it is."""
 
 from __future__ import annotations
 

@@ -12,13 +12,6 @@ removal counts as a user's only if no daemon can have made it:
                `did_meta`. The next round deletes a collection, and ends the lifetime of a file.
 
 Only daemons delete DIDs and constituents. What is not published remains as drift (R7.5).
-
-Words:
-
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    statement  one signed change, which sets a value or *retracts* it
-    drift      a difference between a row and the shared state that no instance has published
 """
 
 from __future__ import annotations

@@ -2,15 +2,6 @@
 
 A close or a reopening accepts the attachments that it has seen (R6.2). So the order decides what a
 closed collection shows.
-
-Words:
-
-    statement  one signed change, which sets a value or *retracts* it
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    op         one numbered item of a log, which holds statements
-    log        the signed changes of one instance
-    seen       an op has seen all that its author had applied when signing, and the earlier ops of
-               its changeset
 """
 
 from __future__ import annotations

@@ -3,12 +3,6 @@
 Nobody else can take back what they have stated, so `private_metadata` treats their values as own.
 An instance counts only once its whole log is applied and no other log lags. Before that, a document
 without its private fields could replace a newer one that has yet to arrive.
-
-Words:
-
-    statement  one signed change, which sets a value or *retracts* it
-    log        the signed changes of one instance
-    lag        said of a log of which this node has not applied all that is known to exist
 """
 
 from __future__ import annotations

@@ -2,16 +2,6 @@
 
 It reads only the ops and the catalogue, so it cannot name anything else. The lists lie in a
 temporary database, as those of a `FactSet` do, and can be read after the transaction has ended.
-
-Words:
-
-    op         one numbered item of a log, which holds statements
-    log        the signed changes of one instance
-    statement  one signed change, which sets a value or *retracts* it
-    record     a DID that has an open-data state of its own. Its *document* describes it
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    fact       a scope, DID, attachment, archive member, RSE or replica
 """
 
 from __future__ import annotations

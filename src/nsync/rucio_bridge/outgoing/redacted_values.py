@@ -2,16 +2,6 @@
 
 A row keeps its value when its DID leaves, or when its key becomes private. An import or a user can
 also set the value again. Runs leave such a file to the drain, so all of them pass here.
-
-Words:
-
-    withheld  present in this Rucio, but not published
-    redacted  removed from the logs by the home. Such a value is *barred*: it must not be published
-              again
-    home      the organisation that owns a scope; for all others its DIDs are *foreign*
-    drain     one pass that compares the rows named in the outbox with the shared state, and
-              publishes the differences
-    run       the same kind of change to many files, published together
 """
 
 from __future__ import annotations

@@ -2,13 +2,6 @@
 
 Candidates are added in parts, which follow the order of their names. `new_files` removes those that
 no sheet covers. The files that stay are done, and the rest of the drain leaves them out.
-
-Words:
-
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
-    sheet   many new files that are published together, encoded by column
 """
 
 from __future__ import annotations

@@ -1,14 +1,4 @@
-"""Reads which facts the logs have that this instance would retract if their rows were gone.
-
-Words:
-
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    log        the signed changes of one instance
-    stated     shown by the catalogue, or signed from the rows of this Rucio
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    retract    to sign that a fact no longer exists
-"""
+"""Reads which facts the logs have that this instance would retract if their rows were gone."""
 
 from __future__ import annotations
 

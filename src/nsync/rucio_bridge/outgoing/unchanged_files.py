@@ -4,13 +4,6 @@ Both come as sheets, so most files are compared column by column. But a sheet ne
 publishes a new version of a record, and its files are now in a second dataset. Only such *further*
 links and replicas are looked up one by one. A new attachment is no reason to compare the rest of
 its file fact by fact, so it is returned, to be published.
-
-Words:
-
-    sheet    many files of one scope with the same parents and RSEs, by column
-    packed   said of a file that its sheet and later runs describe, apart from what is further
-    further  said of a link or replica that neither states; if it is shown, it has an entry
-    link     an attachment, or a file in an archive
 """
 
 from __future__ import annotations

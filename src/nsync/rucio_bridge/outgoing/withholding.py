@@ -1,12 +1,6 @@
 """Finds the statements that no peer would accept or show, and lists them as withheld (R7.8).
 
 Such a statement is not made. So what was shared before stays, and so does the row.
-
-Words:
-
-    statement  one signed change, which sets a value or *retracts* it
-    peer       another instance of the federation
-    withheld   present in this Rucio, but not published
 """
 
 from __future__ import annotations

@@ -13,20 +13,6 @@ Three kinds of values stay in a row even if the shared value changes:
 
 The catalogue goes on changing while a row is parked, and forgets which fields have changed. So
 these fields are stored in the table `nsync_unwritten`, each with a hash of its old value.
-
-Words:
-
-    entry       the state of a fact in the catalogue; a row is read as an entry too
-    target      the entry that a row is to get
-    part        as many changed facts as are in memory at once, with their new and earlier entries
-    parked      stored with a reason instead of being written into Rucio, and tried again later
-    unwritten   said of a field whose new shared value is not in the row yet: its DID is parked, its
-                record id does not fit, or its PUBLIC state is postponed (`waiting_states`)
-    outdated    said of the old value that the row still has in an unwritten field
-    leftover    a row that stays although its fact has left the namespace
-    drain       the pass that reads the rows which local users have changed, and publishes them
-    captured    said of changes that a drain has just read from the rows here
-    slot        the last statement of one author about one field
 """
 
 from __future__ import annotations

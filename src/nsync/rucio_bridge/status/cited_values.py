@@ -12,17 +12,6 @@ does not say who has set it. If the home signed that value, readers would get it
 So whenever a DID enters as a record, or becomes one, the logs decide about each of these keys. If
 its value has come from a grantee without `publish`, the home states the last value of a publisher
 instead, or that there is none. Its row follows, so no later drain finds a difference.
-
-Words:
-
-    home    the organisation that owns a scope; for all others its DIDs are *foreign*
-    record  a DID that has an open-data state of its own. Its *document* describes it
-    grant   a home's permission for another instance, the *grantee*, to write in its scope
-    reader  somebody who reads PUBLIC data without an account
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
-    log     the signed changes of one instance
 """
 
 from __future__ import annotations

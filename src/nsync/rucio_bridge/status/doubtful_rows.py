@@ -4,14 +4,6 @@ A metadata value is *doubtful* if it may be private. It is not published until t
 decided.
 
 No log has such a value, so nsync could not write it again.
-
-Words:
-
-    withheld   present in this Rucio, but not published
-    log        the signed changes of one instance
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    drift      a difference between a row and the shared state that no instance has published
 """
 
 from __future__ import annotations

@@ -8,11 +8,6 @@ of PUBLIC. Or it parks the attachment.
 That route lists all files below a PUBLIC row. Each such path has a *crossing*: an attachment of one
 of the site's DIDs to a collection of another member. Crossings are rare, so the search finds them
 first, and then reads only what lies above and below them.
-
-Words:
-
-    record  a DID that has an open-data state of its own. Its *document* describes it
-    parked  received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

@@ -10,14 +10,6 @@ few files. A DID is listed for one of two reasons:
 
 The list changes in the transaction that parks, unparks or replays. So a reader needs one look-up,
 however large the changeset is.
-
-Words:
-
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    parked     received, but not written, because it does not fit this Rucio
-    batch      facts that are parked together
-    link       an attachment, archive member or replica
-    log        the signed changes of one instance
 """
 
 from __future__ import annotations

@@ -4,12 +4,6 @@ A *run* is the same kind of change to many files, such as a new replica of each 
 *topic* names the scope and that RSE. Runs are published and written in bulk, which is fast but
 knows no exceptions. So both the sender and the receiver ask here which files they must handle one
 by one.
-
-Words:
-
-    parked     received, but not written, because it does not fit this Rucio
-    withheld   present in this Rucio, but not published
-    withdrawn  taken out of the shared namespace by the operator of its home
 """
 
 from __future__ import annotations

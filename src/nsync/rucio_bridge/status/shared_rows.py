@@ -5,11 +5,6 @@ the files of the private one. Here d1 has no row, no content and no parents.
 
 This is the way to learn anything about a shared DID from Rucio. `tx.rows` is for code that acts on
 all rows, whoever has made them: `tests/repository/test_reading_rows.py` lists it.
-
-Words:
-
-    twin  a private row that only has the name of another instance's DID
-    link  an attachment, archive member or replica
 """
 
 from __future__ import annotations

@@ -11,14 +11,6 @@ withdrawal follows (R4.5).
 
 A state that is *held* for Rucio's public route (`incoming.route_guard`) is noted in the same way,
 but without the flag `is_postponed`.
-
-Words:
-
-    log     the signed changes of one instance
-    parked  received, but not written, because it does not fit this Rucio
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

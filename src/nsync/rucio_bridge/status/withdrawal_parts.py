@@ -16,14 +16,6 @@ turn.
 What Rucio erases or detaches leaves by the same parts (`outgoing.leaving_parts`).
 
 A part only names links. The drain decides by the rows of its own moment what is shared.
-
-Words:
-
-    withdrawn  taken out of the shared namespace by the operator of its home
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    outbox     the table that names the changed rows which the node has yet to publish
-    audit      a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations

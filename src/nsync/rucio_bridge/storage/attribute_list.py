@@ -2,13 +2,6 @@
 
 The catalogue keeps every attribute that a peer states, and the rows get only the listed ones. So if
 atlas upgrades first and shares a new attribute, cms writes it when it upgrades too.
-
-Words:
-
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
-    catalogue    the shared state that follows from all logs. It has an *entry* for each fact that
-                 it *shows*
-    peer         another instance of the federation
 """
 
 from __future__ import annotations

@@ -4,11 +4,6 @@ They follow from the replicas of the files, so nothing travels for them. Each sh
 at each foreign RSE where one of its files is available. The node writes them whenever it has summed
 the dataset up. The numbers are those that Rucio's abacus computes, so it does no harm if that
 daemon writes them too.
-
-Words:
-
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
-    abacus       Rucio's daemon that counts the files and bytes of dataset replicas
 """
 
 from __future__ import annotations

@@ -1,11 +1,5 @@
 """Says which storage cannot be shared. A peer parks such a protocol, so its origin does not share
 the RSE at all.
-
-Words:
-
-    peer    another instance of the federation
-    parked  received, but not written, because it does not fit this Rucio
-    origin  the instance whose storage an RSE is
 """
 
 from __future__ import annotations

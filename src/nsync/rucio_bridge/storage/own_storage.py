@@ -3,11 +3,6 @@ RSE is parked, unless the operator allows that area. `foreign_storage` compares 
 
 While a server without nsync would make EOS tokens for any listed path, each foreign RSE could reach
 that storage (R9.6).
-
-Words:
-
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
-    parked       received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations

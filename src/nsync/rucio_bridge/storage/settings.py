@@ -2,10 +2,6 @@
 
 The settings are stored in the database when a node starts. So each transaction that writes a
 foreign RSE follows the same ones, also that of a command.
-
-Words:
-
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Prepares transfers from foreign RSEs by the settings of this instance (R7.4).
-
-Words:
-
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
-"""
+"""Prepares transfers from foreign RSEs by the settings of this instance (R7.4)."""
 
 from __future__ import annotations
 

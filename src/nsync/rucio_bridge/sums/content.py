@@ -9,13 +9,6 @@ homes.
 
 The SQL here shares these aliases: `s` is a span, `c` a link from its parent, `d` the child of that
 link, `h` any attachment of `d`, and `p` a replica.
-
-Words:
-
-    parent  a shared dataset, container or archive
-    span    a range of names within one parent
-    link    an attachment, or a file in an archive
-    home    the organisation that owns a scope; for all others its DIDs are *foreign*
 """
 
 from __future__ import annotations

@@ -2,17 +2,6 @@
 
 The stored sums count all rows, so that a reopening or a close marks no range (R7.15). A request of
 a reader reads those ranges again in which such a link may be counted.
-
-Words:
-
-    reader       somebody who reads PUBLIC data without an account
-    sums         stored totals of the files in a collection, one for each *range* of names
-    link         an attachment, or a file in an archive
-    late link    a link that was added to a reopened record, and waits for the next close
-    hidden link  a link that is signed, but that the catalogue does not show
-    record       a DID that has an open-data state of its own. Its *document* describes it
-    catalogue    the shared state that follows from all logs. It has an *entry* for each fact that
-                 it *shows*
 """
 
 from __future__ import annotations

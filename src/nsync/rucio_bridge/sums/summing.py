@@ -1,10 +1,5 @@
 """Gives the sums of parents: the stored ones, and for each range that has changed those of its
 rows now. So its answers are right also before the node has caught up.
-
-Words:
-
-    sums    stored totals of the files in a collection, one for each *range* of names
-    parent  a shared dataset, container or archive
 """
 
 from __future__ import annotations

@@ -2,12 +2,6 @@
 
 A row names only where its range starts, so the rows of a parent cover all names. As in `store.due`,
 a change adds 1 to `due`, the node reads without a lock, and what was marked meanwhile stays due.
-
-Words:
-
-    sums    stored totals of the files in a collection, one for each *range* of names
-    parent  a shared dataset, container or archive
-    mark    to note that a range has changed. It is then *due* until the node has read it again
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Defines the sums of a range, and adds them up. It does no I/O.
 
 Sums name RSEs by their ids, and do not depend on their state. So a downtime reads no file.
-
-Words:
-
-    sums  stored totals of the files in a collection, one for each *range* of names
 """
 
 from __future__ import annotations

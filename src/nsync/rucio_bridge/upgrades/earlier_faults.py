@@ -4,17 +4,6 @@ a withdrawn file that is still shared             the audit retracts it
 content that was signed in spite of a withdrawal  leaves, as a further part of that
 a hidden link or a state whose row has gone       the audit retracts it, if it was signed here
 a detached file that nsync has attached again     is named; only users change the home's rows
-
-Words:
-
-    drain        one pass that compares the rows named in the outbox with the shared state, and
-                 publishes the differences
-    audit        a scan of Rucio's tables for changes that no trigger has reported
-    withdrawn    taken out of the shared namespace by the operator of its home
-    link         an attachment, or a file in an archive
-    hidden link  a link that is signed, but that the catalogue does not show
-    home         the organisation that owns a scope; for all others its DIDs are *foreign*
-    retract      to sign that a DID, a link or a value no longer exists
 """
 
 from __future__ import annotations

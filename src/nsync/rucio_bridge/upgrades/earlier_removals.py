@@ -8,18 +8,6 @@ accepts the removal (`completeness.grantee_removals`). The old releases stored n
 So this repair finds in the logs the DIDs and links that grantees have retracted, and the own
 records that have ever contained them. A record gets a note if it still lacks something that a
 grantee has removed since the record first became open data.
-
-Words:
-
-    own        in a scope of this organisation, which is its *home*; the opposite is *foreign*
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    record     a DID that has an open-data state of its own. Its *document* describes it
-    link       an attachment, or a file in an archive
-    log        the signed changes of one instance
-    op         one numbered item of a log, which holds statements
-    statement  one signed change, which sets a value or *retracts* it
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
 """
 
 from __future__ import annotations

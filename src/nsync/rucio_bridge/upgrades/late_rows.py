@@ -3,15 +3,6 @@
 A node reads the revision only when it starts, and the first upgrade of the Helm chart does not wait
 for the old pod. Such a node leaves the new columns empty. Its parked batches would then never be
 tried again, and the parts of its withdrawals would be taken for audits.
-
-Words:
-
-    parked     received, but not written, because it does not fit this Rucio
-    batch      facts that are written or parked together
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    part       one of the changesets in which a large withdrawn collection leaves or returns
-    changeset  changes that an instance has signed together, and that take effect as a whole
-    withdrawn  taken out of the shared namespace by the operator of its home
 """
 
 from __future__ import annotations

@@ -1,13 +1,4 @@
-"""Applies the checks that earlier releases did not have to what they have stored.
-
-Words:
-
-    comparison  the check whether a PUBLIC collection is complete here
-    home        the organisation that owns a scope; for all others its DIDs are *foreign*
-    audit       a scan of Rucio's tables for changes that no trigger has reported
-    slip        a pattern of `private_metadata` that is probably a mistyped key, or names a key
-                within a value
-"""
+"""Applies the checks that earlier releases did not have to what they have stored."""
 
 from __future__ import annotations
 

@@ -1,12 +1,4 @@
-"""Lists what is outdated by the batches that a release without that list has parked (R9.4).
-
-Words:
-
-    outdated  said of a DID whose rows lack a parked change
-    parked    received, but not written, because it does not fit this Rucio
-    batch     facts that are written or parked together
-    reader    somebody who reads PUBLIC data without an account
-"""
+"""Lists what is outdated by the batches that a release without that list has parked (R9.4)."""
 
 from __future__ import annotations
 

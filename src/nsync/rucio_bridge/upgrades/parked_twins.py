@@ -2,13 +2,6 @@
 
 They were parked as if the private rows of their names were theirs. So these rows would be merged
 when the operator hands the scope over. Rows that are merged already stay shared.
-
-Words:
-
-    parked         received, but not written, because it does not fit this Rucio
-    private scope  a scope of local users that has the name of a foreign scope
-    twin           a private row that only has the name of another instance's DID
-    merge          to make a private row the row of the shared DID of its name
 """
 
 from __future__ import annotations

@@ -8,14 +8,6 @@ For example, cms has a foreign RSE for the storage of atlas, and 0.2.0 has left 
     replicas   A replica that was BAD at atlas is BAD at cms too, where the necromancer takes it
                for a loss of cms. It becomes TEMPORARY_UNAVAILABLE. One that the necromancer has
                handled already has a tombstone, and is written again.
-
-Words:
-
-    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
-    fact         a scope, DID, attachment, archive member, RSE or replica
-    catalogue    the shared state that follows from all logs. It has an *entry* for each fact that
-                 it *shows*
-    necromancer  Rucio's daemon that recovers BAD replicas, or declares their files lost
 """
 
 from __future__ import annotations

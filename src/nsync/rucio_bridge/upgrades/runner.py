@@ -4,15 +4,6 @@ A step is part of the transaction in which the node publishes, so it is done and
 or not at all. If it must wait, that transaction goes on without it: cms suspends a record at once,
 even while a step waits for the log of atlas, or for a row that a user has locked. The later steps
 go on too, so a step may rely only on those of `Moment.FIRST`.
-
-Words:
-
-    step    one numbered repair in `STEPS`
-    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
-            the differences
-    outbox  the table that names the changed rows which the node has yet to publish
-    log     the signed changes of one instance
-    record  a DID that has an open-data state of its own. Its *document* describes it
 """
 
 from __future__ import annotations

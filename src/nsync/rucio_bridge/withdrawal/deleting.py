@@ -4,11 +4,6 @@ nsync deletes no bytes itself. It ends the rules on the files and marks their re
 reaper takes them. With the last file of a record it deletes the open-data rows, which the reaper
 of Rucio 42 cannot. It works in *parts*, each a transaction of its own. A *bystander* is a DID that
 must stay, and would lose content or bytes.
-
-Words:
-
-    withdrawn  taken out of the shared namespace by the operator of its home
-    reaper     Rucio's daemon that deletes replicas
 """
 
 from __future__ import annotations

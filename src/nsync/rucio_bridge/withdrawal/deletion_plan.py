@@ -12,12 +12,6 @@ no other bytes. So a DID that stays *needs* other DIDs:
 
 The named DIDs go with all their content that nothing needs. If a named DID is needed, the plan has
 an *obstacle*, and must not be carried out. Who makes a DID public (R5.9) plays no part.
-
-Words:
-
-    reaper  Rucio's daemon that deletes replicas
-    link    an attachment, archive member or replica
-    twin    a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations

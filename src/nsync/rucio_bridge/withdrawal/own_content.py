@@ -4,18 +4,6 @@ shared namespace when they are withdrawn (R7.10).
 For example, atlas withdraws the dataset d1 with the files f1 and f2, and f2 also lies in the PUBLIC
 dataset d2. Only f1 is own content, and f2 stays shared. The collections that the operator names are
 the *roots*.
-
-Words:
-
-    withdrawn  taken out of the shared namespace by the operator of its home
-    record     a DID that has an open-data state of its own. Its *document* describes it
-    link       an attachment, archive member or replica
-    twin       a private row that only has the name of another instance's DID
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    outbox     the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

@@ -3,12 +3,6 @@
 For example, atlas has published a private address by mistake, and has redacted it. Rucio's row
 still has the address until somebody corrects it. The logs recognise the value by its *fingerprint*,
 a hash.
-
-Words:
-
-    log       the signed changes of one instance
-    redacted  removed from the logs by the home. Such a value is *barred*: it must not be published
-              again
 """
 
 from __future__ import annotations

@@ -7,12 +7,6 @@ says why a record was suspended.
 
     what a sidecar has inherited    only a curator elsewhere can publish or attach it again
     a record with a tombstone       its DOI must lead to the reason again
-
-Words:
-
-    withdrawn  taken out of the shared namespace by the operator of its home
-    record     a DID that has an open-data state of its own. Its *document* describes it
-    sidecar    a small Rucio database with a node, which publishes data that are managed elsewhere
 """
 
 from __future__ import annotations

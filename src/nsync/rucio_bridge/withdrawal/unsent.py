@@ -6,14 +6,6 @@ operator withdraws it.
 
 These DIDs only enter the local list of withdrawn DIDs, so that no log gets their names. That must
 happen before the first withdrawal is published, since its drain would share them.
-
-Words:
-
-    withdrawn  taken out of the shared namespace by the operator of its home
-    log        the signed changes of one instance
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    outbox     the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

@@ -30,19 +30,6 @@ The comparison runs in Python, because SQL can neither decode entries nor normal
 both sides are read in full under one long snapshot, and sorting may need temporary files. Entries
 in columns would double the writes and repeat the normalisation in two SQL dialects. A digest per
 scope would cost as much, and would not locate the difference.
-
-Words:
-
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    outbox     the table that names the changed rows which the node has yet to publish
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    packed     said of a file that sheets and runs describe fully, so that it has no stored entry
-    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations

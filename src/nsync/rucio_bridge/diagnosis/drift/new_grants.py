@@ -20,26 +20,6 @@ What cms lists depends on the row:
     it is a twin                              the DID
 
 If an earlier grant let cms create a DID, its fields and links count as those of a shared one.
-
-Words:
-
-    grant      a home's permission for another instance, the *grantee*, to write in its scope
-    verb       a kind of change that a grant permits, such as `create`, `meta` or `remove`
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    link       an attachment, or a file in an archive
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    statement  one signed change, which sets a value or *retracts* it
-    slot       the last valid statement of one author about one key; it is *standing* until a
-               retraction cancels it
-    dot        the place of a statement in the log of its author
-    drain      one pass that compares the rows named in the outbox with the shared state, and
-               publishes the differences
-    withheld   present in this Rucio, but not published
-    parked     received, but not written, because it does not fit this Rucio
-    leftover   a row that stays although its fact has left the namespace
-    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations

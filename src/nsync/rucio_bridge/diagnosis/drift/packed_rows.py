@@ -10,13 +10,6 @@ again if the names of several datasets are mixed.
 
 A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`). Such a file is
 *packed* while nothing but the position of its op is stored for it (`store.catalogue.packed_files`).
-
-Words:
-
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    log        the signed changes of one instance
-    fact       a scope, DID, attachment, archive member, RSE or replica
 """
 
 from __future__ import annotations

@@ -13,15 +13,6 @@ the catalogue has nothing.
 A repair removes nothing that local rules or locks protect, or that a local account made (R5.7). It
 leaves a DID alone if local users have suspended it, or may still publish another change of it. It
 signs nothing. What does not fit is not written: it is reported, and stays drift.
-
-Words:
-
-    drift      a difference between a row and the shared state that no instance has published
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    parked     received, but not written, because it does not fit this Rucio
-    bridge     the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

@@ -9,12 +9,6 @@ Private rows are never read. It searches the shared scopes, foreign scopes, DIDs
 shows with all that is in them, foreign RSEs, and PUBLIC open data.
 
 A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
-
-Words:
-
-    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
-               *shows*
-    fact       a scope, DID, attachment, archive member, RSE or replica
 """
 
 from __future__ import annotations
