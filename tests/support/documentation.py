@@ -22,6 +22,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from nsync.rucio_access.host import release
+
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted(ROOT.glob("deploy/**/*.md")), *sorted(ROOT.glob("docs/**/*.md"))]
 
@@ -90,10 +92,18 @@ def commands_in_texts(module: Path) -> Iterator[list[str]]:
     module. X stands for what is put into the text when it is used."""
     for node in ast.walk(ast.parse(module.read_text(encoding="utf-8"))):
         parts = node.values if isinstance(node, ast.JoinedStr) else [node]
-        values = [part.value if isinstance(part, ast.Constant) else "X" for part in parts]
+        values = [part.value if isinstance(part, ast.Constant) else _inserted(part) for part in parts]
         text = "".join(value for value in values if isinstance(value, str))
         for command in _QUOTED.findall(text):
             yield from _commands_in(" ".join(command.split()))
+
+
+def _inserted(part: ast.AST) -> str:
+    """Returns what stands for a value in a text: X, or the command that `set_command` makes."""
+    if isinstance(part, ast.FormattedValue) and isinstance(call := part.value, ast.Call):
+        if ast.unparse(call.func) == "release.set_command":
+            return release.set_command(ast.literal_eval(call.args[0]), unset=bool(call.keywords))
+    return "X"
 
 
 def commands_in_line(line: str) -> Iterator[list[str]]:

@@ -27,7 +27,7 @@ from nsync.client.upload.requests import UploadRequests
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
-from nsync.rucio_access.host.release import adapt_commands
+from nsync.rucio_access.host.release import set_command
 from nsync.rucio_access.tables import private_values
 from tests.support.bridge.taking_back import change, publish, taking, withdraw
 from tests.support.databases.instances import everything
@@ -327,8 +327,8 @@ def test_a_guest_learns_all_that_is_missing_at_once(site: Site, tmp_path: Path, 
         return [line.partition("ask for: ")[2] for line in refusal.args[0].splitlines()]
 
     write, publish = (f"nsync grant add belle2 {PRIVATE} {permission}" for permission in ("write", "publish"))
-    attribute = adapt_commands("rucio account attribute set guest-belle2 --key nsync_publish --value True")
-    quota = adapt_commands(f"rucio account limit set guest-belle2 --rse {RSE} --bytes N")
+    attribute = f"{set_command('account attribute')} guest-belle2 --key nsync_publish --value True"
+    quota = f"{set_command('account limit')} guest-belle2 --rse {RSE} --bytes N"
     assert commands("--publish") == [write, publish, attribute, quota]
     assert commands("--create") == [write, quota]
 

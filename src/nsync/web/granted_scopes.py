@@ -73,10 +73,10 @@ class Writer:
         """Raises AccessDenied if the account may not change DIDs in one of these scopes."""
         for scope in sorted(set(scopes)):
             if self.is_barred(scope):
-                command = f"rucio account attribute set {self.account.external} --key {ATTRIBUTE} --value True"
+                command = f"{release.set_command('account attribute')} {self.account.external} --key {ATTRIBUTE}"
                 raise rucio_calls.refusal(
                     f"this would change {what} in {scope}, which belongs to another member. To let your account use"
-                    f" this instance's grant there, ask for: {release.adapt_commands(command)}"
+                    f" this instance's grant there, ask for: {command} --value True"
                 )
 
     def check_shared(self, dids: Select[Any], key: str, value: Any) -> None:

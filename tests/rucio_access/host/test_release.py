@@ -110,14 +110,32 @@ def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path
 @pytest.mark.parametrize("installed", release.TESTED)
 def test_the_commands_in_messages_exist_in_each_release(installed: str) -> None:
     program = """
-import rucio.cli.account, rucio.cli.rse
-from nsync.rucio_access.host.release import adapt_commands
-for text in ("rucio rse attribute set", "rucio account limit set", "rucio account attribute unset"):
-    _, noun, group, verb = adapt_commands(text).split()
-    assert verb in getattr(getattr(rucio.cli, noun), group).commands, text
+import rucio.cli.account, rucio.cli.did, rucio.cli.rse
+from nsync.rucio_access.host.release import set_command
+for subject in ("rse attribute", "rse distance", "account limit", "account attribute", "did metadata"):
+    for command in (set_command(subject), set_command(subject, unset=True)):
+        _, noun, group, verb = command.split()
+        assert verb in getattr(getattr(rucio.cli, noun), noun).commands[group].commands, command
 """
     environment = {**os.environ, "PYTHONPATH": str(rucio_releases.installed(installed))}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)
+
+
+@pytest.mark.parametrize(
+    ("installed", "to_set", "to_unset", "to_give"),
+    [
+        ("39.4.2", "add", "remove", "in the table scopes, as this Rucio has no command for it"),
+        ("40.4.2", "add", "remove", "'rucio scope update --account nsync-cms cms'"),
+        ("41.5.1", "set", "unset", "'rucio scope update --account nsync-cms cms'"),
+    ],
+)
+def test_messages_get_the_commands_of_the_installed_release(
+    installed: str, to_set: str, to_unset: str, to_give: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(release, "installed", lambda: installed)
+    assert release.set_command("rse attribute") == f"rucio rse attribute {to_set}"
+    assert release.set_command("did metadata", unset=True) == f"rucio did metadata {to_unset}"
+    assert release.how_to_give_scope("cms", "nsync-cms") == to_give
 
 
 @pytest.mark.parametrize(

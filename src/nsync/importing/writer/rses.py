@@ -208,10 +208,10 @@ def tape_warnings(tx: RucioTransaction, names: Collection[str]) -> Iterator[str]
     for name in sorted(names):
         rse = tx.rows.rse_of(Rse(tx.me.name, name))
         if rse is not None and storage.TAPE in rse.columns and istape.KEY not in rse.attributes:
-            yield release.adapt_commands(
+            yield (
                 f"the RSE {name} is a tape, but Rucio's client reads from it unless it has istape=True. That attribute"
-                f" is shared, and RSE expressions select by it; to set it, run 'rucio rse attribute set {name} --key"
-                " istape --value True'"
+                f" is shared, and RSE expressions select by it; to set it, run"
+                f" '{release.set_command('rse attribute')} {name} --key istape --value True'"
             )
 
 

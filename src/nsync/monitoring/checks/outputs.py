@@ -25,7 +25,6 @@ from nsync.monitoring.checks.table import CHECKS, EITHER, Cost, HealthCheck, run
 from nsync.monitoring.doctor import CheckResult
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import tables as copies
-from nsync.rucio_access.host import release
 from nsync.signing import verify
 from nsync.store import comparisons, documents
 from nsync.store.logs import damage
@@ -48,7 +47,7 @@ def readiness(subject: Subject) -> Reasons:
 
 def checked_report(subject: Subject) -> StatusReport:
     """Returns the report of `nsync status`, with its problems and notes."""
-    by_check = _for_installed_rucio(run_checks(subject, Cost.QUICK))
+    by_check = run_checks(subject, Cost.QUICK)
     found = list(chain.from_iterable(by_check.values()))
     problems = tuple(problem for problem in found if not problem.is_note)
     notes = tuple(problem for problem in found if problem.is_note)
@@ -108,7 +107,7 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     with engine.connect() as connection:
         subject = Subject(connection, now_ms)
         subject.corrected, subject.reads_config, subject.is_thorough = corrected, True, True
-        by_check = _for_installed_rucio(_run_all_checks(subject))
+        by_check = _run_all_checks(subject)
     by_name: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in by_check.items():
         by_name.setdefault(check.doctor or check.code, {})[check] = problems
@@ -127,20 +126,6 @@ def _run_all_checks(subject: Subject) -> dict[HealthCheck, list[Problem]]:
         if not (problems := check.run(subject)):
             raise
         return {check: problems}
-
-
-def _for_installed_rucio(by_check: dict[HealthCheck, list[Problem]]) -> dict[HealthCheck, list[Problem]]:
-    """Returns the problems with the commands of the installed Rucio."""
-    return {check: list(map(_with_adapted_commands, problems)) for check, problems in by_check.items()}
-
-
-def _with_adapted_commands(problem: Problem) -> Problem:
-    return problem._replace(
-        text=release.adapt_commands(problem.text),
-        command=release.adapt_commands(problem.command),
-        finding=release.adapt_commands(problem.finding),
-        advice=release.adapt_commands(problem.advice),
-    )
 
 
 def _results(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[CheckResult]:

@@ -32,7 +32,6 @@ from nsync.preservation.mirrors.tables import LEFT_OUT, Mirror, MirrorChoice, Mi
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.naming_rules import is_valid
-from nsync.rucio_access.host.release import adapt_commands
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables.lookup import utc_now
 from nsync.rucio_access.tables.rse_rows import LocalRse
@@ -104,12 +103,7 @@ def report(tx: RucioTransaction, mirror: Mirror, shared_expression: str, checks_
     )
     if not node_runs(tx.connection):
         problems.append(NO_NODE)
-    return MirrorReport(mirror, progress.amounts(tx, mirror), _adapted(problems), progress.given_up(tx, mirror))
-
-
-def _adapted(problems: list[MirrorProblem]) -> list[MirrorProblem]:
-    """Writes the commands of the fixes as this release of Rucio takes them."""
-    return [problem._replace(fix=adapt_commands(problem.fix)) for problem in problems]
+    return MirrorReport(mirror, progress.amounts(tx, mirror), problems, progress.given_up(tx, mirror))
 
 
 def mirror_named(connection: Connection, name: str) -> Mirror:
@@ -416,7 +410,7 @@ def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dia
     problems += visibility.problems(tx, mirror, (row.did for row in added), shared_expression, wall_ms())
     for problem in problems:
         dialogue.warn(refusals.describe(problem))
-    return _adapted(problems)
+    return problems
 
 
 def _describe_plan(planned: MirrorPlan, rses: list[LocalRse], dialogue: Dialogue) -> None:

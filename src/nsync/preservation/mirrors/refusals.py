@@ -30,7 +30,6 @@ from nsync.preservation.mirrors.plan import FILES
 from nsync.preservation.mirrors.routes import TransferRoutes
 from nsync.preservation.mirrors.tables import Mirror, MirroredDataset, MirrorProblem, rule_options
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host.release import adapt_commands
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
@@ -76,7 +75,7 @@ def of_datasets(tx: RucioTransaction, mirror: Mirror, rows: Sequence[MirroredDat
 
 def describe(problem: MirrorProblem) -> str:
     """Returns the text of a refusal with its fix."""
-    return f"{problem.text}; {adapt_commands(problem.fix)}"
+    return f"{problem.text}; {problem.fix}"
 
 
 class _Storage:

@@ -85,7 +85,7 @@ class TransferRoutes:
 
     def _no_distance(self, sources: Sequence[LocalRse], target: LocalRse) -> MirrorProblem:
         text = f"no source ({_names(sources)}) has a distance to {target.name}"
-        fix = f"run 'rucio rse distance set {sources[0].name} {target.name} --distance 100'"
+        fix = f"run '{release.set_command('rse distance')} {sources[0].name} {target.name} --distance 100'"
         if transfers.uses_tokens(target) and not self._is_local(sources[0]):
             text += f". nsync sets none, since {target.name} has oidc_support: {transfers.WITHOUT_TOKENS}"
             fix = f"if your storage accepts the X.509 certificate of your FTS, {fix}"
@@ -112,7 +112,7 @@ class TransferRoutes:
 
 
 def _set_fts(rse: LocalRse) -> str:
-    return f"run 'rucio rse attribute set {rse.name} --key fts --value URL'"
+    return f"run '{release.set_command('rse attribute')} {rse.name} --key fts --value URL'"
 
 
 def _names(rses: Sequence[LocalRse]) -> str:

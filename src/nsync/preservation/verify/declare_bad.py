@@ -82,8 +82,12 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, target: LocalRse) -> Optiona
             f"{target.name} has restricted_write, and a rule of an account without the attribute admin locks the file"
         )
     if not any(map(target.attributes.get, _TOOLS)):
-        return f"{target.name} has no FTS server; run 'rucio rse attribute set {target.name} --key fts --value URL'"
+        return f"{target.name} has no FTS server; {_how_to_set_fts(target)}"
     return None
+
+
+def _how_to_set_fts(rse: LocalRse) -> str:
+    return f"run '{release.set_command('rse attribute')} {rse.name} --key fts --value URL'"
 
 
 def why_distrusted(tx: RucioTransaction, bad: FileCopy, source: LocalRse) -> Optional[str]:
@@ -106,11 +110,13 @@ def why_not_from(tx: RucioTransaction, bad: FileCopy, target: LocalRse, source: 
         return "it has restricted_read, and a rule of an account without the attribute admin locks the file"
     if not any(source.attributes.get(tool) and target.attributes.get(tool) for tool in _TOOLS):
         if source.fact.instance == tx.me.name:
-            return f"it has no attribute fts; run 'rucio rse attribute set {source.name} --key fts --value URL'"
+            return f"it has no attribute fts; {_how_to_set_fts(source)}"
         return "it has no attribute fts; set [nsync] fts in rucio.cfg, and restart the node"
     ends = (models.Distance.src_rse_id == source.id, models.Distance.dest_rse_id == target.id)
     if tx.session.execute(select(models.Distance.distance).where(*ends)).scalar() is None:
-        return f"it has no distance; run 'rucio rse distance set {source.name} {target.name} --distance 1'"
+        return (
+            f"it has no distance; run '{release.set_command('rse distance')} {source.name} {target.name} --distance 1'"
+        )
     if not _have_common_protocol(tx, source, target):
         return f"it and {target.name} have no protocol for third-party copies in common; add one"
     return None

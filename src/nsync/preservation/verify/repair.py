@@ -35,7 +35,6 @@ from nsync.preservation.verify.probe_pool import FINDINGS, TICK_S, ProbePool
 from nsync.preservation.verify.request import BadReplicaReport, VerifyRequest, VerifyWatcher
 from nsync.records.pfn import without_signature
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
-from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
@@ -75,7 +74,7 @@ def report_of(bad: BadCopy, rse: str) -> BadReplicaReport:
         bad.finding,
         text=bad.text,
         declared=bad.state == DECLARED,
-        why=release.adapt_commands(bad.why),
+        why=bad.why,
         also_bad=bad.also_bad,
         is_postponed=bad.state == POSTPONED,
     )

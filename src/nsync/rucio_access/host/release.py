@@ -31,6 +31,7 @@ nsync's extras require no version of Rucio, since pip could then replace that of
 from __future__ import annotations
 
 import re
+import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
@@ -269,20 +270,6 @@ def listing_keys(scope: str, name: str) -> list[str]:
     return [f"opendata_did_files_{scope}_{name}{end}" for end in ("", "_dl_False", "_dl_True")]
 
 
-def adapt_commands(text: str) -> str:
-    """Returns a message with the commands that it names as this release's `rucio` has them.
-    Messages are written for 41, which says set and unset in place of add and remove."""
-    if line(installed()) >= 41:
-        return text
-    if line(installed()) < 40:
-        text = _UPDATES_SCOPE.sub("in the table scopes, as this Rucio has no command for it", text)
-    return _SETS.sub(lambda match: f"{match[1]} {'remove' if match[2] else 'add'}", text)
-
-
-_UPDATES_SCOPE = re.compile(r"'rucio scope update [^']*'")
-_SETS = re.compile(r"\b(rucio (?:rse|account|did) (?:attribute|limit|distance|metadata)) (un)?set\b")
-
-
 def http_method(name: str) -> dict[str, Any]:
     """Returns the argument by which `BaseClient._send_request` is told a method, such as GET. It
     has changed in 38.4."""
@@ -290,3 +277,22 @@ def http_method(name: str) -> dict[str, Any]:
 
     methods = vars(constants).get("HTTPMethod")
     return {"type_": name} if methods is None else {"method": methods[name]}
+
+
+# ---- Rucio's commands, as messages recommend them
+
+
+def set_command(subject: str, unset: bool = False) -> str:
+    """Returns the beginning of the command that sets or unsets an attribute, a limit, a distance or
+    metadata. For the subject "rse attribute" it is `rucio rse attribute set`, and before Rucio 41
+    `rucio rse attribute add`."""
+    if line(installed()) >= 41:
+        return f"rucio {subject} {'unset' if unset else 'set'}"
+    return f"rucio {subject} {'remove' if unset else 'add'}"
+
+
+def how_to_give_scope(scope: str, account: str) -> str:
+    """Says how a scope gets another owner: by a command in quotes, if this Rucio has one."""
+    if line(installed()) < 40:
+        return "in the table scopes, as this Rucio has no command for it"
+    return f"'rucio scope update --account {account} {shlex.quote(scope)}'"

@@ -114,7 +114,7 @@ def keeping_rule(rule: Row[Any], rule_id: object, did: str) -> str:
 
 def keeping_did(did: str) -> str:
     """Returns the command that takes the lifetime of a DID away."""
-    return release.adapt_commands(f"rucio did metadata set {quote(did)} --key lifetime --value none")
+    return f"{release.set_command('did metadata')} {quote(did)} --key lifetime --value none"
 
 
 def as_date(value: object) -> str:

@@ -172,10 +172,10 @@ class EntryChecks:
         if accounts.is_proxy(self.session, owner):
             clash = f"here it still has DIDs from an earlier home, and belongs to the account {owner.external}"
         account = account_of(home.name)
-        hand_over = f"'rucio scope update --account {account} {shlex.quote(local)}'"
+        hand_over = release.how_to_give_scope(local, account)
         if accounts.read_account(self.session, home.name) is None:
             hand_over = f"first 'rucio account add {account} SERVICE', then {hand_over}"
-        return release.adapt_commands(
+        return (
             f"{home.name} publishes in the scope {local}, but {clash}.\n"
             f"  Either hand the scope to {home.name}, so that {owner.external} can no longer write in it:"
             f" {hand_over}\n"
@@ -324,8 +324,8 @@ def _taken_rse_name(fact: Rse, is_deleted: bool) -> str:
     """Says what to do if another RSE has the name for `fact`. Rucio renames no deleted RSE."""
     name, other_name = rse_name(fact), shlex.quote(f"{rse_name(fact)}_NSYNC")
     way_out = "it is deleted, but keeps its name, so" if is_deleted else "rename it, or"
-    set_attribute = f"rucio rse attribute set {other_name} --key"
-    return release.adapt_commands(
+    set_attribute = f"{release.set_command('rse attribute')} {other_name} --key"
+    return (
         f"an RSE called {name!r} exists here and is not {fact.instance}'s; {way_out} use another name:"
         f" 'rucio rse add {other_name}', '{set_attribute} {SHARED_NAME} --value {shlex.quote(fact.rse)}',"
         f" '{set_attribute} {ORIGIN} --value {fact.instance}'"

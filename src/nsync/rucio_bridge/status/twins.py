@@ -41,7 +41,6 @@ from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace.fields import FILE, Identity
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of, ends_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import accounts, erasing, scope_names
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_access.tables.private_values import OF_DRAFTS
@@ -113,7 +112,7 @@ class Twin(NamedTuple):
         )
         if self.row.agrees(self.shared.identity):
             text += f". If both are meant to be one, run {merge}"
-        return Reason(ReasonCode.TWIN, release.adapt_commands(text))
+        return Reason(ReasonCode.TWIN, text)
 
 
 class _LocalRow(NamedTuple):

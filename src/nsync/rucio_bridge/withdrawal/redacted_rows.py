@@ -17,6 +17,7 @@ from nsync.core.namespace.keys import Attribute, Did, did_of
 from nsync.core.namespace.ops import Assert
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store import documents, schema
 from nsync.store.redaction import barred, fingerprints, orders
@@ -76,8 +77,8 @@ def require_corrected(tx: RucioTransaction, returning: Iterable[Did]) -> None:
         return
     advice = (
         "First change or remove them in Rucio: a document with 'rucio opendata did update --meta', and a key with"
-        " 'rucio did metadata unset'. After the undo you can set a harmless value again, and publish it with 'nsync"
-        " bridge allow SCOPE:NAME'"
+        f" '{release.set_command('did metadata', unset=True)}'. After the undo you can set a harmless value again, and"
+        " publish it with 'nsync bridge allow SCOPE:NAME'"
     )
     if (order := open_orders.cancellable(known, tx.me.organisation)) is not None:
         waiting = {Attribute(value.at.did, value.field) for value in orders.values_in(tx.catalogue, [order])}

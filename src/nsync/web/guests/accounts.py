@@ -33,6 +33,7 @@ from sqlalchemy.orm import Session
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
 from nsync.instance import rucio_server
+from nsync.rucio_access.host import release
 from nsync.rucio_access.host.engine import server_engine
 from nsync.store import documents, migrations, token_key
 from nsync.store.sql import lock_waits, named_values
@@ -176,8 +177,8 @@ def _is_usable(session: Session, account: InternalAccount, instance: str) -> boo
         return False
     if row.value != instance:
         raise NotAuthorised(
-            f"account {account} exists, and was not made for users of {instance}; if it is meant for them, run 'rucio"
-            f" account attribute set {account} --key {ATTRIBUTE} --value {instance}'"
+            f"account {account} exists, and was not made for users of {instance}; if it is meant for them, run"
+            f" '{release.set_command('account attribute')} {account} --key {ATTRIBUTE} --value {instance}'"
         )
     if row.status != AccountStatus.ACTIVE:
         raise NotAuthorised(f"account {account} is {row.status.name} ('rucio account update --unban' lifts the ban)")

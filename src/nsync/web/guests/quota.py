@@ -49,7 +49,7 @@ def check(call: Call) -> None:
         selector = RSESelector(me, parse_expression(rse, session=session), None, 1, session=session)
         selector.select_rse(needed + int(uncounted), [])
     except InsufficientAccountLimit as error:
-        command = release.adapt_commands(f"rucio account limit set {call.me} --rse {rse} --bytes N")
+        command = f"{release.set_command('account limit')} {call.me} --rse {rse} --bytes N"
         raise AccessDenied(f"{needed} more bytes exceed the quota of {call.me} at {rse}; ask for: {command}") from error
 
 

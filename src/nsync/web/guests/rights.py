@@ -278,7 +278,7 @@ class Call:
 
     def no_quota(self, rse: str, before: str = "") -> AccessDenied:
         """Returns the error that tells the guest how she can get a quota at an RSE."""
-        limit = release.adapt_commands(f"rucio account limit set {self.me} --rse {rse} --bytes N")
+        limit = f"{release.set_command('account limit')} {self.me} --rse {rse} --bytes N"
         return AccessDenied(f"{before}{self.me} has no quota at {rse}; ask for: {limit}")
 
     def refused(self, what: str) -> AccessDenied:
