@@ -100,9 +100,9 @@ def commands_in_texts(module: Path) -> Iterator[list[str]]:
 
 def _inserted(part: ast.AST) -> str:
     """Returns what stands for a value in a text: X, or the command that `set_command` makes."""
-    if isinstance(part, ast.FormattedValue) and isinstance(call := part.value, ast.Call):
-        if ast.unparse(call.func) == "release.set_command":
-            return release.set_command(ast.literal_eval(call.args[0]), unset=bool(call.keywords))
+    call = part.value if isinstance(part, ast.FormattedValue) else None
+    if isinstance(call, ast.Call) and ast.unparse(call.func) == "release.set_command":
+        return release.set_command(ast.literal_eval(call.args[0]), unset=bool(call.keywords))
     return "X"
 
 

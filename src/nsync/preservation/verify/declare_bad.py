@@ -114,9 +114,8 @@ def why_not_from(tx: RucioTransaction, bad: FileCopy, target: LocalRse, source: 
         return "it has no attribute fts; set [nsync] fts in rucio.cfg, and restart the node"
     ends = (models.Distance.src_rse_id == source.id, models.Distance.dest_rse_id == target.id)
     if tx.session.execute(select(models.Distance.distance).where(*ends)).scalar() is None:
-        return (
-            f"it has no distance; run '{release.set_command('rse distance')} {source.name} {target.name} --distance 1'"
-        )
+        command = f"{release.set_command('rse distance')} {source.name} {target.name} --distance 1"
+        return f"it has no distance; run '{command}'"
     if not _have_common_protocol(tx, source, target):
         return f"it and {target.name} have no protocol for third-party copies in common; add one"
     return None
