@@ -104,3 +104,14 @@ def test_a_private_key_is_always_a_secret() -> None:
             if "private key" in line and (not is_about_secrets or re.search("metadata|draft|publish", line)):
                 found.append(f"{name}: {line.strip()}")
     assert found == []
+
+
+def test_a_function_that_is_named_like_a_list_returns_one() -> None:
+    """Name one that writes for what it does. Commands and the guards of Rucio's routes have the
+    names of these."""
+    returns_no_list = re.compile(r"def (_?list(?:_\w+)?)\([^)]*\) -> (?:None|bool|int):")
+    found = []
+    for path in SOURCE.rglob("*.py"):
+        if path.relative_to(SOURCE).parts[0] not in ("cli", "web"):
+            found += returns_no_list.findall(path.read_text(encoding="utf-8"))
+    assert found == []

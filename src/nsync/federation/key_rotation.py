@@ -100,7 +100,7 @@ def rotate(
         keys.revoke_stolen(extra_ends)
         return Rotation(keys.signed)
     if keys.needs_listing():
-        keys.list_new()
+        keys.add_new_key()
         if signing.imported is not None:  # the imported file has only the manifest of this first step
             return Rotation(keys.signed, "the old key is not revoked yet; run this command again, with --export")
     return _revoke_when_unused(keys, dialogue)
@@ -233,11 +233,11 @@ class _Keys:
         has_begun = self.settings.key.public in self._valid() and bool(self.valid_beside(self.settings.key))
         return self._fresh_file.exists() or not has_begun
 
-    def list_new(self) -> None:
+    def add_new_key(self) -> None:
         """Lists the new key in the manifest, beside the old ones."""
         fresh = self._fresh_key()
         with self._changing() as (known, entry):
-            self._list(fresh, known, entry)
+            self._add_to_entry(fresh, known, entry)
         self._use_fresh_key()
 
     def revoke_stolen(self, extra_ends: Ends) -> None:
@@ -252,7 +252,7 @@ class _Keys:
             return
         old = self.valid_beside(fresh)
         with self._changing() as (known, entry):
-            self._list(fresh, known, entry)
+            self._add_to_entry(fresh, known, entry)
             self._show_branches(old)
             amendments.close_keys(entry, self._last_positions(old, signed_here=True))
             amendments.close_keys(entry, extra_ends)
@@ -277,7 +277,7 @@ class _Keys:
                 )
 
         entry = amendments.instance_entry(known, me.name, me.organisation)
-        self._list(fresh, known, entry)
+        self._add_to_entry(fresh, known, entry)
         # The new key may have been listed before, and must not be revoked with the old ones.
         way = way._replace(ends={author: ends for author, ends in way.ends.items() if author != new_author})
         way.revoke_in(entry, known.charter().by_name(me.name) or me)
@@ -308,7 +308,7 @@ class _Keys:
                 self._dialogue.note(f"{self._fresh_file} is made, and will be the new key; keep it for --import")
         return SigningKey.load(self._fresh_file)
 
-    def _list(self, fresh: SigningKey, known: KnownDocuments, entry: dict[str, Any]) -> None:
+    def _add_to_entry(self, fresh: SigningKey, known: KnownDocuments, entry: dict[str, Any]) -> None:
         """Makes `fresh` the last key of `entry`, which is the one in use. Raises ConfigError if it
         is revoked, or has another use."""
         new = documents.key_entry(known.federation, self.settings.me.name, fresh)

@@ -16,7 +16,7 @@ from nsync.rucio_bridge.outgoing.grants.mirror_grants import ALL, NONE
 def read(charter: Charter, me: Instance) -> Optional[tuple[str, ...]]:
     """Returns the words of the option, and none for `none`; None if it is not set or misread.
     Raises ConfigError."""
-    if options.list_problem("mirrors") or not (value := options.text("mirrors", "")).strip():
+    if options.problem_with_list("mirrors") or not (value := options.text("mirrors", "")).strip():
         return None
     return checked(f"[nsync] mirrors = {value}", value, charter, me.organisation)
 

@@ -15,7 +15,7 @@ from rucio.common.config import get_config
 
 from nsync.common.wording import meant, one_line, slip_of
 from nsync.instance.option_table import OPTIONS
-from nsync.instance.options import LISTS, ONLY_OURS, SECTION, is_ours, list_problem, unknown
+from nsync.instance.options import LISTS, ONLY_OURS, SECTION, is_ours, problem_with_list, unknown
 from nsync.store.misread_options import WAITING
 
 OF_SHARING = ("private_metadata", "publish_max", "rse_expression", "shared_scopes", "scope_map", "mirrors")
@@ -74,7 +74,7 @@ def problems() -> list[str]:
 def _wrong_values() -> Iterator[tuple[str, Misread]]:
     parser = get_config()
     for option in LISTS:
-        if problem := list_problem(option):
+        if problem := problem_with_list(option):
             yield option, Misread(problem, parser.get(SECTION, option, raw=True, fallback=""))
     # The expression of Rucio's listing is the default of ours.
     section = SECTION if parser.has_option(SECTION, "rse_expression") else "opendata"

@@ -151,7 +151,7 @@ def words(name: str) -> tuple[str, ...]:
     return _read_list(name)[0]
 
 
-def list_problem(name: str) -> Optional[str]:
+def problem_with_list(name: str) -> Optional[str]:
     """Says what is wrong with a list; None if it is right."""
     return _read_list(name)[1]
 

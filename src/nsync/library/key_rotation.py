@@ -49,7 +49,7 @@ def rotate(database: LibraryDatabase, new_gossip: Callable[[], Gossiping]) -> No
                 f"the key was not rotated, since a peer may have more that it signed: {'; '.join(errors)}"
             )
         else:
-            _list_new_key(tx, files, me)
+            _add_new_key(tx, files, me)
         feed.add_read_all(tx.connection, "the own key was rotated, as after a restore")
     _use_newest_key(database, tx.charter, files)
 
@@ -85,7 +85,7 @@ def _add_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
     )
 
 
-def _list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
+def _add_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
     """Lists a new key, and revokes the old ones after all that they have signed on any branch. Call
     `_use_newest_key` after the COMMIT. Raises ConfigError."""
     if any(map(tx.branches.is_awaited, tx.branches.all_of(me))):

@@ -247,9 +247,9 @@ def test_an_upgraded_grantee_withholds_nothing_that_it_was_allowed_to_do(sqlite_
 
 def test_a_grant_compares_only_its_scope_and_only_once(sqlite_pair):
     atlas, _ = pair = sqlite_pair
-    costs, real = [], new_grants._NewGrants.list_changes
+    costs, real = [], new_grants._NewGrants.withhold_changes
     atlas.publish_dataset("atlas.private", "small")
-    with patch.object(new_grants._NewGrants, "list_changes", lambda self: costs.append(calls(lambda: real(self)))):
+    with patch.object(new_grants._NewGrants, "withhold_changes", lambda self: costs.append(calls(lambda: real(self)))):
         for verb, others in (("meta", 1), ("close", 1), ("attach", 200)):
             atlas.publish_dataset(SCOPE, verb, others)
             settle(pair)

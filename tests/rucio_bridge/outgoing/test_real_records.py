@@ -59,7 +59,7 @@ def test_a_record_stays_in_bulk_through_its_release_an_undo_an_erratum_and_an_au
     def settle_in_bulk() -> None:
         singly.clear()
         with monkeypatch.context() as patch:
-            patch.setattr(Catalogue, "list_sheets", lambda _: pytest.fail("the sheets are taken apart"))
+            patch.setattr(Catalogue, "expand_sheets", lambda _: pytest.fail("the sheets are taken apart"))
             settle(pair)
         assert singly == set()
         assert bulk.packed(atlas) == bulk.packed(cms) == len(NAMES)

@@ -128,7 +128,7 @@ class PartStore:
         self._stage.put(_DESIRED, [])
         for chunk in constrained_batches(rows, sizes.PART_BYTES, DIDS_MAX, _staged_bytes, strict=False):
             bulk_insert(self._session.connection(), _DESIRED.name, _DESIRED.columns.keys(), chunk)
-        self._stage.count(_DESIRED)
+        self._stage.analyse(_DESIRED)
 
     def cases(self, without: Collection[int]) -> Iterator[list[ImportCase]]:
         """Yields the staged DIDs in lists, first the items that are collections.

@@ -91,7 +91,7 @@ class Stage:
         if was_used:
             self._empty(table)
         bulk_insert(self.session.connection(), table.name, columns or [column.name for column in table.columns], rows)
-        self.count(table)
+        self.analyse(table)
         return table
 
     def gathered(self, table: Table) -> Table:
@@ -100,7 +100,7 @@ class Stage:
         self._prepare(table)
         return table
 
-    def count(self, table: Table) -> None:
+    def analyse(self, table: Table) -> None:
         """Tells PostgreSQL how many rows `table` has. It would assume hundreds, and for so many it
         may rather read all rows of Rucio's table."""
         if self.session.connection().dialect.name == "postgresql":

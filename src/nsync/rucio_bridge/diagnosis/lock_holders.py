@@ -86,7 +86,7 @@ def of_rows(connection: Connection, charter: Charter, me: Instance, batch: str) 
         probe.exec_driver_sql(lock_waits.limit())
         with scope_names.in_effect(probe):
             tx = RucioTransaction(session, charter, me)
-            parked.list_batch(session, batch, tx.catalogue.changes)
+            parked.add_to_changes(session, batch, tx.catalogue.changes)
             busy = row_locks.try_all(tx)
         if busy is None:
             return None

@@ -105,7 +105,7 @@ class CatchingUp(LagWatch):
         try:
             with tx.session.begin_nested():
                 tx.session.connection()  # only this sends the SAVEPOINT
-                self._list_next(tx)
+                self._end_next_waits(tx)
                 self._writer.write_net(tx, Batch(BATCH), now_ms)
         except Exception as error:
             if failures.is_passing(error) and not failures.is_in_use(error):
@@ -118,12 +118,12 @@ class CatchingUp(LagWatch):
     def _write_one(self, tx: RucioTransaction, now_ms: int) -> None:
         """Writes the next state, or parks it in a batch of which its origin is told."""
         batch = Batch(BATCH)
-        for did, entry in tx.catalogue.entries(self._list_next(tx)).items():
+        for did, entry in tx.catalogue.entries(self._end_next_waits(tx)).items():
             assert isinstance(did, Did) and isinstance(entry, DidEntry)
             batch = batch_of_state(did, entry.origin)
         self._writer.write(tx, batch, now_ms)
 
-    def _list_next(self, tx: RucioTransaction) -> list[Did]:
+    def _end_next_waits(self, tx: RucioTransaction) -> list[Did]:
         """Ends the wait of the next DIDs, adds them to the changes, and returns them."""
         dids, finished = list[Did](), set()
         for scope in sorted(tx.backlog.free_scopes(tx.catalogue)):

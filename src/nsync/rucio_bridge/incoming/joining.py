@@ -158,7 +158,7 @@ class Joining:
         if any(reason.code is ReasonCode.LOCKED for reason in causes.values()):
             self.has_joined_locked_batch = True
         if is_other_batch or not is_retry:
-            parked.list_batch(session, batch.name, changes)
+            parked.add_to_changes(session, batch.name, changes)
 
     def _are_all_refused(self, facts: set[Fact]) -> bool:
         return self._checks.again(facts).keys() == facts

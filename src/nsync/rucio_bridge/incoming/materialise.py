@@ -283,5 +283,5 @@ class Materialise:
     def _take_sheets_apart(self) -> bool:
         """Turns the sheets and runs among the changes into single facts, so that each fact that
         does not fit can get its own reason. Tells whether there were any."""
-        had_sheets = self.catalogue.list_sheets()
-        return self.catalogue.list_runs() or had_sheets
+        had_sheets = self.catalogue.expand_sheets()
+        return self.catalogue.expand_runs() or had_sheets

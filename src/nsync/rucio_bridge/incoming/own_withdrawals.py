@@ -25,7 +25,7 @@ LOG = logging.getLogger(__name__)
 _UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back in the shared namespace")
 
 
-def list_leftovers(tx: RucioTransaction) -> None:
+def add_leftovers_to_changes(tx: RucioTransaction) -> None:
     """Adds the leftovers that a new withdrawal of another home covers to the changes. So they are
     cleared with it or parked, and what this instance reports of the withdrawal holds for them."""
     scopes = {did.scope for did in tx.catalogue.changed_withdrawals}

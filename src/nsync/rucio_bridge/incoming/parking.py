@@ -287,7 +287,7 @@ class Parking:
         for did in self._joining.staying_parked & part.keys():
             del part[did]
             part.before.pop(did, None)
-        self._find_twins(part)
+        self._let_twins_wait_alone(part)
         taken_out = self._reasons_to_wait_alone(part, only_rses_and_twins)
         if not taken_out:
             return
@@ -304,7 +304,7 @@ class Parking:
         for fact in taken_out:  # last, since the steps above read their entries
             del part[fact]
 
-    def _find_twins(self, part: ChangedEntries) -> None:
+    def _let_twins_wait_alone(self, part: ChangedEntries) -> None:
         """Lets each DID that `part` names wait alone if it has a twin (R7.27).
 
         atlas publishes atlas:f, and a user of cms has a private file of that name. At cms, f waits

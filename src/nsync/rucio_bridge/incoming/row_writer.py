@@ -69,7 +69,7 @@ class RowWriter:
             why_unread = self._failed.pop(batch, UNKNOWN_SCHEMA if tx.only_suspends else None)
             try:
                 if why_unread is None:
-                    own_withdrawals.list_leftovers(tx)
+                    own_withdrawals.add_leftovers_to_changes(tx)
                     is_whole = materialise.run(batch, now_ms)
                     if not is_whole:  # parking writes rows too: the suspensions
                         failures.raise_deferred(tx.connection)
@@ -108,7 +108,7 @@ class RowWriter:
             tx, self._is_new, is_net=True, patience=self._patience, is_locked=self.is_still_locked
         )
         with during(f"the changesets up to {last_changeset.name}"), triggers.not_captured(tx.connection):
-            own_withdrawals.list_leftovers(tx)
+            own_withdrawals.add_leftovers_to_changes(tx)
             materialise.run(last_changeset, now_ms)
             own_withdrawals.follow_logs(tx)
         outbox.capture_again(tx.connection, materialise.to_read_again, tx.me.name)

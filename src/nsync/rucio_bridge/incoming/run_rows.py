@@ -42,7 +42,7 @@ def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Coll
     for run in runs:
         names, values, *_ = run.columns()
         if run_files.special(tx, run.topic, names) or not (is_captured or _fits(tx, run, names, values, is_private)):
-            tx.catalogue.list_runs()
+            tx.catalogue.expand_runs()
             return
     if is_captured:
         runs.clear()

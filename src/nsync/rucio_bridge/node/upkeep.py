@@ -47,7 +47,7 @@ class Upkeep:
 
     def before_drain(self, tx: RucioTransaction, now_ms: int, is_polled: bool) -> None:
         """Adapts the rows that a drain would otherwise take for changes of users."""
-        if self._watches_release() and release_change.list_again(tx, is_polled):
+        if self._watches_release() and release_change.adapt_rows(tx, is_polled):
             self._writer.write(tx, Batch(release_change.BATCH), now_ms)
 
     def after_drain(self, tx: RucioTransaction, now_ms: int) -> None:
@@ -58,7 +58,7 @@ class Upkeep:
             self._writer.write(tx, Batch("newer rules"), now_ms)
         read_only.correct(tx.session)
         containers.recover(tx.connection)
-        if attribute_list.list_again(tx):
+        if attribute_list.adapt_rses(tx):
             self._writer.write(tx, Batch(attribute_list.BATCH), now_ms)
         stale.begin_sums(tx)
 

@@ -155,7 +155,7 @@ class PublishLimit:
     def _pause(self, dids: set[Did]) -> None:
         if dids:
             self.paused |= dids
-            _list_as_paused(self._tx.connection, dids, self._files_max)
+            _withhold_as_paused(self._tx.connection, dids, self._files_max)
             named_values.write(self._tx.connection, _LAST_LIMIT, b"%d" % self._files_max)
 
     @cached_property
@@ -263,7 +263,7 @@ def passing_scopes(tx: RucioTransaction, scopes: Iterable[str], files_max: int) 
             if [scope] not in allowed and connection.execute(one_too_many, {"scope": internal(scope)}).first():
                 too_large.add(scope)
     withheld.forget(connection, list(map(Scope, paused_scopes(connection))), paused=True)
-    _list_as_paused(connection, map(Scope, too_large), files_max)
+    _withhold_as_paused(connection, map(Scope, too_large), files_max)
     return configured - too_large
 
 
@@ -323,7 +323,7 @@ def limit_of_node(connection: Connection) -> Optional[int]:
     return None if stored is None else int(stored)
 
 
-def _list_as_paused(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:
+def _withhold_as_paused(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:
     rows = [as_paused(fact, files_max) for fact in sorted(facts)]
     withheld.add(connection, rows)
     for row in rows:

@@ -162,7 +162,7 @@ class Sharing:
         """
         named.update(self._withheld_links(named))
         if self._admits:
-            self._find_roots(named, whole)
+            self._add_roots(named, whole)
         with using_indexes(self._tx.connection):  # by its statistics, one dataset may contain all files
             self._enter(named, sheets)
             self._name_content(whole, named, sheets)
@@ -267,7 +267,7 @@ class Sharing:
             links += [row.fact for row in listed if row.code in codes]
         return links
 
-    def _find_roots(self, named: FactSet, whole: Collection[Did]) -> None:
+    def _add_roots(self, named: FactSet, whole: Collection[Did]) -> None:
         """Finds the roots: the DIDs that have become PUBLIC, or have got a public parent.
 
         A curator of atlas sets the container c to PUBLIC, and attaches the private dataset d to the

@@ -315,7 +315,7 @@ def is_blocked_by(batch: Batch, facts: Collection[Fact]) -> bool:
     return any(isinstance(fact, Rse) and batch_of_rse(fact) == batch for fact in facts)
 
 
-def list_batch(session: Session, batch: str, changes: Changes) -> int:
+def add_to_changes(session: Session, batch: str, changes: Changes) -> int:
     """Adds the facts of `batch` to `changes`. Returns how many they are."""
     count = 0
     for facts in in_batch(session, batch):

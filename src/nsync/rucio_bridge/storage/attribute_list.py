@@ -27,7 +27,7 @@ def has_changed(connection: Connection) -> bool:
     return _stored(connection) != set(SHARED_ATTRIBUTES)
 
 
-def list_again(tx: RucioTransaction) -> bool:
+def adapt_rses(tx: RucioTransaction) -> bool:
     """Removes the attributes that are no longer shared, and adds the foreign RSEs that lack a newly
     shared one to the changes of the catalogue, which the caller must write. The others keep what
     the operator has changed. Tells whether it has added any."""

@@ -22,9 +22,9 @@ STEPS = (
     Step(1, late_rows.complete, Moment.FIRST),
     Step(2, parked_twins.repair, Moment.FIRST, marker="twins since"),
     Step(3, earlier_faults.repair, Moment.WITH_CURRENT_LOGS, marker=earlier_faults.STORED),
-    Step(4, released_rows.list_again, Moment.LAST, marker="foreign storage"),
+    Step(4, released_rows.correct_rows, Moment.LAST, marker="foreign storage"),
     Step(5, earlier_removals.search_logs, Moment.LAST, marker="searched for removals"),
-    Step(8, outdated_dids.list_for_parked, Moment.LAST),
+    Step(8, outdated_dids.mark_outdated, Moment.LAST),
     Step(9, new_checks.look_for_slips, Moment.LAST),  # as step 7, it left out the patterns that had matched a key
     Step(10, new_checks.compare_again, Moment.LAST),  # as step 6, it did not know the cause "not-public"
     Step(11, new_checks.index_withdrawn_bytes, Moment.LAST),

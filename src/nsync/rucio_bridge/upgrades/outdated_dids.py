@@ -10,7 +10,7 @@ from nsync.store import schema
 from nsync.store.parked_codes import BatchKind
 
 
-def list_for_parked(tx: RucioTransaction) -> None:
+def mark_outdated(tx: RucioTransaction) -> None:
     """Lists these DIDs, so that readers do not get their old values."""
     is_unwritten = schema.parked.c.kind.in_([BatchKind.WHOLE.value, BatchKind.PARTIAL.value])
     changesets = tx.connection.scalars(select(schema.parked.c.changeset).where(is_unwritten).distinct()).all()

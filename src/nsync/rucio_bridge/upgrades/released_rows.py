@@ -22,7 +22,7 @@ from nsync.rucio_access.tables.rows import REPLICAS
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 
-def list_again(tx: RucioTransaction) -> None:
+def correct_rows(tx: RucioTransaction) -> None:
     """Corrects the BAD replicas, and adds the facts of the other wrong rows to `Catalogue.changes`.
     The `runner` then writes these rows from their entries."""
     for rse in [rse for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted]:

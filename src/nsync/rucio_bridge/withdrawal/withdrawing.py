@@ -156,7 +156,7 @@ def withdraw(
         # them the content that has changes there. Otherwise these changes would still be published.
         _add_to_list(tx, roots, now_ms)
         changed_content = shared_among(tx, outbox.named_among(tx, content))
-        statements = _list_content(tx, changed_content, content, now_ms, reason)
+        statements = _withdraw_content(tx, changed_content, content, now_ms, reason)
         for root in roots:
             if _is_inherited(tx, root):
                 _suspend_inherited(tx, root, roots)
@@ -167,7 +167,7 @@ def withdraw(
             publisher.finish_withdrawals(tx, now_ms)
 
     def withdraw_content(dids: Collection[Did], tx: RucioTransaction) -> None:
-        publish(tx, dids, _list_content(tx, dids, content, now_ms, reason))
+        publish(tx, dids, _withdraw_content(tx, dids, content, now_ms, reason))
 
     def publish(tx: RucioTransaction, dids: Collection[Did], statements: Sequence[Statement]) -> None:
         plan = PartPlan(publisher.links_max, statements=statements)
@@ -200,7 +200,7 @@ def _add_to_list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> No
     _capture(tx, dids)
 
 
-def _list_content(
+def _withdraw_content(
     tx: RucioTransaction, dids: Collection[Did], root_of: Mapping[Did, Did], now_ms: int, reason: str
 ) -> list[Statement]:
     """Adds DIDs of the content to the local list, and returns the statements of their withdrawals.

@@ -37,8 +37,8 @@ class NetChanges:
         if len(catalogue.changes) > CHANGESET_FACTS_MAX:
             raise NoNetResult("a changeset is large")
         # A later changeset may change one of these files before it has rows.
-        catalogue.list_sheets()
-        catalogue.list_runs()
+        catalogue.expand_sheets()
+        catalogue.expand_runs()
         first_listings: dict[bytes, ChangedFact] = {}
         for listing in catalogue.changes.as_stored():
             _, key, _, _ = listing

@@ -162,7 +162,7 @@ def _replace(catalogue: Catalogue, branch: int, segment: Segment, removed: Colle
     in_slots = {(key, slot.dot.branch, slot.dot.seq) for key, its_slots in slots.items() for slot in its_slots}
     in_use = [at for at in removed if (at.key, *at.position) in in_slots]
     # The entry of a packed file follows from the ops. Only a stored one can be seen to change.
-    catalogue.list_runs()
+    catalogue.expand_runs()
     catalogue.packed.unpack(statements.packed_ops({at.did for at in in_use}))
 
     row, op_rows = rows_of(branch, segment)

@@ -83,10 +83,12 @@ class RunCheck:
                 block_sizes.update(blocks)
             else:
                 need_rules.append(op.position)
-        self._list(to_list, are_new, columns)
+        self._add_to_index(to_list, are_new, columns)
         return need_rules
 
-    def _list(self, ops: Sequence[tuple[RunOp, Collection[Block]]], are_new: bool, columns: PackedColumns) -> None:
+    def _add_to_index(
+        self, ops: Sequence[tuple[RunOp, Collection[Block]]], are_new: bool, columns: PackedColumns
+    ) -> None:
         """Writes ops into the index, and adds those that take effect to the catalogue's
         `changes`."""
         if are_new:

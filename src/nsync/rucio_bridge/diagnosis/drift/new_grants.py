@@ -74,7 +74,7 @@ def withhold_past(tx: RucioTransaction, applied: Sequence[Applied], shared_scope
     ]
     new = [recorded.grant for recorded in given if is_new(recorded.dot) and not recorded.revocations]
     for scope in sorted({grant.scope for grant in new}):
-        if count := _NewGrants(tx, scope, before, new, scope in shared_scopes).list_changes():
+        if count := _NewGrants(tx, scope, before, new, scope in shared_scopes).withhold_changes():
             LOG.warning("%d changes in %s are older than its grant, and stay local: 'nsync did withheld'", count, scope)
 
 
@@ -89,7 +89,7 @@ class _NewGrants:
         self._before, self._new = ([grant for grant in grants if grant.scope == scope] for grants in (before, new))
         self._comparison = Comparison(tx)
 
-    def list_changes(self) -> int:
+    def withhold_changes(self) -> int:
         """Lists the changes as withheld, and returns their number."""
         tx, count = self._tx, 0
         suspects = (fact for fact in self._suspects() if isinstance(fact, (Did, Attachment, Constituent)))

@@ -93,7 +93,7 @@ class Keeper:
             self._give_back_attached(keepings)
 
     def _keep_detached(self, keepings: Sequence[Keeping], batch: str, now_ms: int) -> None:
-        self._stage.count(_LEAVING)
+        self._stage.analyse(_LEAVING)
         made_by_nsync = {keeping.container for keeping in keepings}
         for did in sorted(self._ruled):
             if did.scope == KEPT_SCOPE and did.name not in made_by_nsync:
