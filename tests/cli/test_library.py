@@ -1,9 +1,22 @@
-"""Tests that the commands which only read leave Rucio's rules and their libraries unloaded."""
+"""Tests which modules the commands get, and that those which only read load no more."""
 
+import ast
+import inspect
 import subprocess
 import sys
 
 import pytest
+
+from nsync.cli import library
+
+
+def test_commands_get_the_modules_that_mypy_has_checked_them_with():
+    (for_mypy,) = (node for node in ast.parse(inspect.getsource(library)).body if isinstance(node, ast.If))
+    imported = {}
+    for statement in for_mypy.body:
+        for module in statement.names:
+            imported[module.asname or module.name] = f"{statement.module}.{module.name}"
+    assert imported == library.MODULES
 
 
 @pytest.mark.long

@@ -3,8 +3,7 @@
 Rucio reads its configuration at import, and `--help` must work without one. So a command writes
 `library.membership.found(...)`, and imports those modules only for its type annotations.
 
-To add a module, add its import below. That is the only list: mypy follows it for the types, and at
-run time `_module_paths` reads it from this file without executing it.
+To add a module, add it to `MODULES`, and its import for mypy. A test compares the two lists.
 """
 
 # mypy: implicit-reexport
@@ -12,10 +11,7 @@ run time `_module_paths` reads it from this file without executing it.
 
 from __future__ import annotations
 
-import ast
-from functools import cache
 from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -59,23 +55,53 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        if name not in _module_paths():
+        if name not in MODULES:
             raise AttributeError(name)
         return _imported(name)
 
 
-@cache
-def _module_paths() -> dict[str, str]:
-    """Returns the full name of each module that is imported under TYPE_CHECKING, by the name under
-    which commands use it."""
-    source = ast.parse(Path(__file__).read_bytes())
-    (type_checking_block,) = (node for node in source.body if isinstance(node, ast.If))
-    paths = {}
-    for statement in type_checking_block.body:
-        assert isinstance(statement, ast.ImportFrom), "the block has only 'from PACKAGE import MODULE'"
-        for module in statement.names:
-            paths[module.asname or module.name] = f"{statement.module}.{module.name}"
-    return paths
+MODULES = {
+    "conflicts": "nsync.curation.conflicts",
+    "decisions": "nsync.curation.decisions",
+    "deletion_texts": "nsync.curation.deletion_texts",
+    "did_report": "nsync.curation.did_report",
+    "did_search": "nsync.curation.did_search",
+    "drift": "nsync.curation.drift",
+    "listings": "nsync.curation.listings",
+    "taking_back": "nsync.curation.taking_back",
+    "approval": "nsync.federation.approval",
+    "grants": "nsync.federation.grants",
+    "installation": "nsync.federation.installation",
+    "instance_setup": "nsync.federation.instance_setup",
+    "key_rotation": "nsync.federation.key_rotation",
+    "leaving": "nsync.federation.leaving",
+    "membership": "nsync.federation.membership",
+    "redacting": "nsync.federation.redacting",
+    "retirement": "nsync.federation.retirement",
+    "revocations": "nsync.federation.revocations",
+    "root_keys": "nsync.federation.root_keys",
+    "setup_options": "nsync.federation.setup_options",
+    "stored": "nsync.federation.stored",
+    "mapping": "nsync.importing.records.mapping",
+    "record_import": "nsync.importing.records.record_import",
+    "record_target": "nsync.importing.records.target",
+    "remotes": "nsync.importing.remote.remotes",
+    "doctor": "nsync.monitoring.doctor",
+    "holdings": "nsync.monitoring.holdings",
+    "instances": "nsync.monitoring.instances",
+    "overview": "nsync.monitoring.overview",
+    "peers": "nsync.monitoring.peers",
+    "status": "nsync.monitoring.status",
+    "unconfirmed": "nsync.preservation.unconfirmed",
+    "copy_list": "nsync.preservation.copies.report",
+    "stranded": "nsync.preservation.copies.stranded",
+    "mirrors": "nsync.preservation.mirrors.manage",
+    "releasing": "nsync.preservation.releasing.commands",
+    "verifying": "nsync.preservation.verify.verification",
+    "reasons": "nsync.rucio_bridge.diagnosis.reasons",
+    "guests": "nsync.web.guests.manage",
+}
+"""The full name of each module, by the name under which commands use it."""
 
 
 def load(*names: str) -> None:
@@ -91,7 +117,7 @@ def load(*names: str) -> None:
 def _imported(name: str) -> object:
     _serve_no_metrics()
     try:
-        return import_module(_module_paths()[name])
+        return import_module(MODULES[name])
     except Exception:
         _require_database()
         raise
