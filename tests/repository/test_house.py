@@ -66,7 +66,7 @@ def test_only_one_module_marks_sums_comparisons_and_counts() -> None:
         # These own the tables of comparisons and counts.
         "store/due.py",
         "store/comparisons.py",
-        "preservation/copies/tables.py",
+        "rucio_bridge/copies/tables.py",
         # A check or a hold state changes no entry, and the store is below the bridge.
         "store/update/deriver.py",
     }

@@ -36,7 +36,7 @@ READERS_OF_SIGNED_DATA = {
     "core/charter/redactions.py": "all releases must accept the same charters",
     "federation/revocations.py": "a manifest may give one position to several keys",
     "federation/setup_options.py": "a manifest may have a malformed address",
-    "preservation/copies/definition.py": "a log may lack the hold state",
+    "rucio_bridge/copies/definition.py": "a log may lack the hold state",
     "rucio_bridge/incoming/removals.py": "a log may have a withdrawal that is only a retraction",
     "rucio_bridge/outgoing/sharing.py": "a log may have a late link, which a close must not accept",
 }
@@ -54,7 +54,7 @@ READERS_OF_STORED_DATA = {
     "crdt/delta.py": "pickles in the files of programs, which no repair can reach",
     "library/repeats.py": "the outcome of a program's last `publish`",
     "preservation/verify/progress.py": "commands read these stored checks before a node has run any repair",
-    "preservation/copies/tables.py": "commands read these stored counts before a node has run any repair",
+    "rucio_bridge/copies/tables.py": "commands read these stored counts before a node has run any repair",
     "store/peers/running_nodes.py": "commands read a node's record before the new node has written one",
     "store/join_requests.py": "a stored request may be unchecked, and only an operator may decide on it",
     "core/charter/requests.py": "it checks such a request",

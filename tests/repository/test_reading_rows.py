@@ -57,6 +57,7 @@ READERS_OF_ALL_ROWS = {
         "curation/exposed_data.py",
         "monitoring/checks/suspended_files.py",
         "preservation/",
+        "rucio_bridge/copies/definition.py",
         "rucio_bridge/readers/gate.py",
         "rucio_bridge/sums/for_readers.py",
         "rucio_bridge/withdrawal/deleting.py:Deletion",

@@ -7,8 +7,8 @@ import pytest
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import Holding, PublicDataset, RseHolding
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import Holding, PublicDataset, RseHolding
 from nsync.store import comparisons
 from nsync.store.comparisons import COMPLETE, HIDDEN, INCOMPLETE, IS_DUE, Verdict
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts

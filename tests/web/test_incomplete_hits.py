@@ -6,7 +6,7 @@ from bs4 import BeautifulSoup
 from nsync.cli.query_text import print_close
 from nsync.core.namespace.keys import Did
 from nsync.node import follow_up
-from nsync.preservation.copies.count import Counting
+from nsync.rucio_bridge.copies.count import Counting
 from nsync.web.public import hits, holdings
 from tests.support.bridge.curating import set_open_data, settle_and_compare, status
 from tests.support.bridge.foreign_links import answer_to, audit, collection, container, files, make_public, suspend

@@ -6,8 +6,8 @@ from rucio.db.sqla.constants import DIDType
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
-from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import refusals
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.rucio_bridge.outgoing.grants import upkeep
 from nsync.rucio_bridge.sums.summing import Sums
 from tests.support.bridge.curating import causes, settle_and_compare, signed

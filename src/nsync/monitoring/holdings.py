@@ -10,12 +10,12 @@ from typing import NamedTuple, Optional
 
 from nsync.instance import config
 from nsync.instance.open import snapshot
-from nsync.preservation.copies import holders
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import Holding, PublicDataset
 from nsync.preservation.mirrors import manage
 from nsync.preservation.mirrors import tables as mirrors
 from nsync.preservation.mirrors.manage import MirrorReport
+from nsync.rucio_bridge.copies import holders
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import Holding, PublicDataset
 
 
 @dataclass

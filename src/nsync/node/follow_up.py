@@ -8,15 +8,15 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple, Optional
 
-from nsync.preservation.copies import job as counting
-from nsync.preservation.copies import own_holds
-from nsync.preservation.copies.job import Recount
-from nsync.preservation.copies.own_holds import HoldChange
-from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.verify import signed_results
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import stale
 from nsync.rucio_bridge.completeness import RowDigester
+from nsync.rucio_bridge.copies import job as counting
+from nsync.rucio_bridge.copies import own_holds
+from nsync.rucio_bridge.copies.job import Recount
+from nsync.rucio_bridge.copies.own_holds import HoldChange
+from nsync.rucio_bridge.copies.tables import PublicDataset
 from nsync.rucio_bridge.node import comparer
 from nsync.rucio_bridge.node.bridge import Bridge, WorkReport, count_ops
 from nsync.rucio_bridge.node.comparer import Compared

@@ -1,2 +1,2 @@
-"""Keeps public data safe: counts their copies, mirrors them, verifies the files, and warns of
+"""Keeps public data safe: reports their copies, mirrors them, verifies the files, and warns of
 lifetimes."""

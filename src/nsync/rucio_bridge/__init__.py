@@ -8,6 +8,7 @@ upgrades      the repairs of stored data that run once after an upgrade
 operations    what an operator asks for: releasing, hiding, merging, restoring and removing
 diagnosis     why a fact waits, and where Rucio's rows differ from the catalogue
 withdrawal    taking own data back, and deleting them from the storage
+copies        which replicas count as copies, and how many each public dataset has
 outgoing      deciding what leaves this Rucio, and signing it
 incoming      writing what others have published into Rucio's rows
 completeness  comparing each public collection with what its home holds

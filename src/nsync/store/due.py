@@ -11,7 +11,7 @@ A full audit lets the node renew all results, though nothing is known to have ch
 AUDIT_MARK instead of 1, so that readers can tell such rows and go on using them.
 
 Taking writes nothing, so nothing is lost when a node is killed. What the results mean is left to
-`store.comparisons` and `preservation.copies.tables`.
+`store.comparisons` and `rucio_bridge.copies.tables`.
 """
 
 from __future__ import annotations

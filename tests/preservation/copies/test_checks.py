@@ -7,7 +7,7 @@ from unittest.mock import Mock
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import checks
-from nsync.preservation.copies.tables import DISK, Holding, PublicDataset, RseHolding
+from nsync.rucio_bridge.copies.tables import DISK, Holding, PublicDataset, RseHolding
 
 
 def test_the_grant_is_for_the_organisation_that_the_advice_names():

@@ -15,9 +15,9 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant
 from nsync.node import follow_up
-from nsync.preservation.copies import count
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import CopyCount, DamageReport
+from nsync.rucio_bridge.copies import count
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import CopyCount, DamageReport
 from tests.support.bridge import storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, revoke, sign, state
 from tests.support.bridge.curating import PUBLIC, key, settle_and_compare

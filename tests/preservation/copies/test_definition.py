@@ -18,10 +18,11 @@ from nsync.errors import ConfigError
 from nsync.instance.checks import Subject
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation import unconfirmed
-from nsync.preservation.copies import checks, count
+from nsync.preservation.copies import checks
 from nsync.preservation.releasing import guard, marks
 from nsync.preservation.releasing.outside import Outside
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.copies import count
 from nsync.rucio_bridge.incoming.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.sums.summing import Sums

@@ -11,9 +11,9 @@ from nsync.cli.copies import CopyTotals
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import stranded
-from nsync.preservation.copies.count import count
 from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.preservation.verify.signed_results import AGAIN_MS
+from nsync.rucio_bridge.copies.count import count
 from tests.support.bridge.held_copies import play_node, settings_of
 from tests.support.bridge.held_files import exchange, holders
 from tests.support.scenarios.daemons import as_rucio

@@ -11,9 +11,9 @@ from sqlalchemy import update
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did, Rse
-from nsync.preservation.copies import count
 from nsync.preservation.verify import pages, repair, scan
 from nsync.preservation.verify.request import VerifyWatcher
+from nsync.rucio_bridge.copies import count
 from tests.support.bridge import storage
 from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.held_files import content, exchange, holders, mirrored

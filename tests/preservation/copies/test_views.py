@@ -7,9 +7,10 @@ import pytest
 
 from nsync.common.clocks import wall_ms
 from nsync.errors import ConfigError
-from nsync.preservation.copies import holders, selection
+from nsync.preservation.copies import selection
 from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.preservation.copies.selection import NamedData
+from nsync.rucio_bridge.copies import holders
 from tests.support.bridge.held_copies import play_node, settings_of
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance

@@ -6,7 +6,7 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Grant, encode_grant, encode_op, encode_revoke
-from nsync.preservation.copies import tables as copies
+from nsync.rucio_bridge.copies import tables as copies
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import settle
 from tests.support.databases.prepared import SHARED

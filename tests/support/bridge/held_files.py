@@ -23,10 +23,10 @@ from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.monitoring.checks.table import CHECKS
-from nsync.preservation.copies import count as results
 from nsync.preservation.verify import verification as verifying
 from nsync.preservation.verify.probe import Prober
 from nsync.preservation.verify.request import VerifyReport, VerifyRequest, VerifyWatcher
+from nsync.rucio_bridge.copies import count as results
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import ROOT, Instance, settle

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from nsync.monitoring.holdings import StoredBytes
     from nsync.monitoring.overview import Overview
     from nsync.preservation.copies.report import CopyOverview
-    from nsync.preservation.copies.tables import CopySum
     from nsync.preservation.mirrors.manage import MirrorReport
+    from nsync.rucio_bridge.copies.tables import CopySum
 
 MODULES = ("did_report", "did_search", "holdings", "instances", "listings", "overview")
 """Names the modules of `library` that the answers need."""

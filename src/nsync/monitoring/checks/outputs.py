@@ -24,7 +24,7 @@ from nsync.monitoring.checks import locks, outages
 from nsync.monitoring.checks.table import CHECKS, EITHER, Cost, HealthCheck, run_checks
 from nsync.monitoring.doctor import CheckResult
 from nsync.preservation.copies import checks
-from nsync.preservation.copies import tables as copies
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.signing import verify
 from nsync.store import comparisons, documents
 from nsync.store.logs import damage

@@ -17,10 +17,10 @@ from nsync.common.wording import copies_of, counted
 from nsync.core.namespace import holds
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
-from nsync.preservation.copies import holders
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.reasons import CACHE, REASONS, SAME_ADDRESS
-from nsync.preservation.copies.tables import Holding, PublicDataset
+from nsync.rucio_bridge.copies import holders
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.reasons import CACHE, REASONS, SAME_ADDRESS
+from nsync.rucio_bridge.copies.tables import Holding, PublicDataset
 from nsync.rucio_bridge.storage import settings as storage_settings
 from nsync.store import comparisons
 from nsync.store.logs.branches import Branches

@@ -18,13 +18,14 @@ from nsync.errors import ConfigError
 from nsync.instance import config, names
 from nsync.instance.config import PublicSettings
 from nsync.instance.open import snapshot
-from nsync.preservation.copies import holders, selection
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.holders import CombinedCopies
+from nsync.preservation.copies import selection
 from nsync.preservation.copies.staleness import Staleness, StaleReason
-from nsync.preservation.copies.tables import CopySum, PublicDataset
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import names_of
+from nsync.rucio_bridge.copies import holders
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.holders import CombinedCopies
+from nsync.rucio_bridge.copies.tables import CopySum, PublicDataset
 
 _IS_BARE = text("SELECT 1 FROM dids WHERE scope = :scope AND name = :name AND adler32 IS NULL AND md5 IS NULL")
 _HAS_BARE_FILE = text(

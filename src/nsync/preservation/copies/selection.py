@@ -28,12 +28,12 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
 from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.relations import PART, relations_in
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.visibility import Audience, Located
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import PublicDataset
 from nsync.store import schema
 from nsync.store.records.documents import published_documents, related_records
 from nsync.store.sql.name_patterns import matches

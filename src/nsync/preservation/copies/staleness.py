@@ -10,14 +10,14 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
-from nsync.preservation.copies import job
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness import concerned_by_outbox
+from nsync.rucio_bridge.copies import job
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import PublicDataset
 from nsync.store import comparisons
 
 NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"

@@ -13,8 +13,8 @@ from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import report
 from nsync.preservation.copies.report import CopyFilter, CopyList
-from nsync.preservation.copies.tables import DISK, PublicDataset
 from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_bridge.copies.tables import DISK, PublicDataset
 from nsync.transport import clone_check
 
 LISTED_MAX = 50

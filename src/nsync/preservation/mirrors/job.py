@@ -15,11 +15,11 @@ from typing import Any, Callable, Optional, TypeVar
 
 from nsync.core.namespace.keys import Did
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
-from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import moves, plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.store import restores
 from nsync.store.sql import lock_waits, single_statements
 from nsync.store.sql.queries import chunks

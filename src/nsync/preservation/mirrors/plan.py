@@ -23,9 +23,6 @@ from sqlalchemy import ColumnElement, String, case, func, select, text, type_coe
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.preservation.copies import count as counting
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.mirrors import moves, tables
 from nsync.preservation.mirrors.tables import (
     DELETED,
@@ -45,6 +42,9 @@ from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.rucio_access.tables.metadata import DIDS, supports_json
+from nsync.rucio_bridge.copies import count as counting
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import PublicDataset
 from nsync.store import schema
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.queries import using_indexes

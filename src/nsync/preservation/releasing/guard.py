@@ -19,13 +19,13 @@ from nsync.common.wording import counted, size
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.preservation.copies import own_holds
 from nsync.preservation.releasing.marks import ENDED_LEASE_MS, ReleaseMarks
 from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss, RemainingCopies
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.tables import bystanders
 from nsync.rucio_access.tables.replica_marks import MarkedReplica
+from nsync.rucio_bridge.copies import own_holds
 from nsync.rucio_bridge.incoming.keeping import LockChoice
 from nsync.rucio_bridge.sums import Sums
 from nsync.store import schema

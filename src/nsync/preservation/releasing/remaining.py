@@ -14,9 +14,6 @@ from typing import NamedTuple, Optional
 from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
-from nsync.preservation.copies.count import Counting, JudgedFile
-from nsync.preservation.copies.definition import is_cache
-from nsync.preservation.copies.reasons import REASONS, SAME_ADDRESS
 from nsync.preservation.releasing.marks import IS_LASTING_LOCK
 from nsync.preservation.releasing.outside import AddressedCopy, AskStorage
 from nsync.preservation.verify import local_copies
@@ -25,6 +22,9 @@ from nsync.rucio_access.foreign_storage import normal_addresses
 from nsync.rucio_access.tables import bystanders
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, plain_id
+from nsync.rucio_bridge.copies.count import Counting, JudgedFile
+from nsync.rucio_bridge.copies.definition import is_cache
+from nsync.rucio_bridge.copies.reasons import REASONS, SAME_ADDRESS
 from nsync.rucio_bridge.sums import Sums
 from nsync.store.catalogue import withdrawals
 

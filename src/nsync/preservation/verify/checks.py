@@ -16,12 +16,12 @@ from nsync.common.wording import age
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
-from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
 from nsync.preservation.verify.bad_copies import DECLARED, FOUND, POSTPONED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import BAD, COPYING, UNAVAILABLE, FileCopy
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
+from nsync.rucio_bridge.copies import tables as copies
 
 READ_MAX = 1000
 NAMED_MAX = 5

@@ -10,10 +10,10 @@ from sqlalchemy import exists, select
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import selection
-from nsync.preservation.copies import tables as copies
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.rucio_bridge.incoming.keeping import KEPT_SCOPE, keepings
 from nsync.store import schema
 

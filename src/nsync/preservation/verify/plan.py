@@ -16,7 +16,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
-from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.selection import NamedData
 from nsync.preservation.verify import local_copies, not_public, progress
 from nsync.preservation.verify.local_copies import Share
@@ -24,6 +23,7 @@ from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.store import schema
 from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.transactions import retried

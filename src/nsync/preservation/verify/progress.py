@@ -13,8 +13,8 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import ColumnElement, Connection, Row, delete, exists, func, insert, select, text, tuple_, update
 
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify.request import UNCHECKABLE
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.store import schema
 from nsync.store.sql.bound_rows import among_dids
 

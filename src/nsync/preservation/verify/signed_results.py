@@ -12,14 +12,14 @@ from nsync.core.namespace import checks, holds
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.count import signed_checks
-from nsync.preservation.copies.own_holds import HoldChange
-from nsync.preservation.copies.tables import DamageReport, PublicDataset
 from nsync.preservation.verify import bad_copies, not_public, progress
 from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rows import Rows
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.count import signed_checks
+from nsync.rucio_bridge.copies.own_holds import HoldChange
+from nsync.rucio_bridge.copies.tables import DamageReport, PublicDataset
 from nsync.rucio_bridge.node.bridge import Publisher
 from nsync.store.logs.stamps import database_ms
 

@@ -8,7 +8,6 @@ from itertools import groupby
 from typing import Optional
 
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
 from nsync.preservation.verify.bad_copies import DECLARED, FOUND, POSTPONED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.pages import PAGE_FILES, Page
@@ -16,6 +15,7 @@ from nsync.preservation.verify.plan import VerifyScope
 from nsync.preservation.verify.signed_results import OpenReport
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 

@@ -66,7 +66,7 @@ class PublicAncestors:
 
     @property
     def counted(self) -> set[Did]:
-        """Returns the DIDs whose copies are counted (`preservation.copies.tables`), and that were
+        """Returns the DIDs whose copies are counted (`rucio_bridge.copies.tables`), and that were
         added or contain such a DID, at any depth."""
         self._read()
         return self._counted

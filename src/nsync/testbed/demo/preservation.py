@@ -16,8 +16,8 @@ from sqlalchemy import Engine
 
 from nsync.common import exit_codes
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import tables as copies
 from nsync.producer.profiles import Release
+from nsync.rucio_bridge.copies import tables as copies
 from nsync.testbed import stock
 from nsync.testbed.demo.waiting import DemoFailed, wait
 from nsync.testbed.layout import RucioInstance

@@ -13,15 +13,15 @@ from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.collections import MIXED_RULE
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import holders
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.file_lists import shortfall
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.visibility import Audience, Located, is_withdrawn_sql
 from nsync.rucio_bridge import completeness
+from nsync.rucio_bridge.copies import holders
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.tables import PublicDataset
 from nsync.rucio_bridge.sums import (
     NOT_PUBLIC,
     PRIVATE,

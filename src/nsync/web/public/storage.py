@@ -15,10 +15,10 @@ from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Row
 
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies.reasons import rank
 from nsync.records.true_names import as_keys
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import RSE_ID
+from nsync.rucio_bridge.copies.reasons import rank
 from nsync.web.public.rses import PfnMaker
 from nsync.web.public.view import PublicView
 

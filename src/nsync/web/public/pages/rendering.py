@@ -13,8 +13,8 @@ import jinja2
 from markupsafe import Markup
 
 from nsync.common import wording
-from nsync.preservation.copies.reasons import REASONS
 from nsync.records import doi, formulas
+from nsync.rucio_bridge.copies.reasons import REASONS
 from nsync.web.public.addresses import page_link
 
 _STYLE = files("nsync.web.public.pages").joinpath("style.css").read_text(encoding="utf-8")

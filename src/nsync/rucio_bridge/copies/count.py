@@ -15,13 +15,13 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import checks, fields
 from nsync.core.namespace.checks import SignedCheck
 from nsync.core.namespace.keys import Attachment, Did, Rse
-from nsync.preservation.copies import tables
-from nsync.preservation.copies.definition import CopyDefinition, CountedRse, HoldStates
-from nsync.preservation.copies.reasons import FOUND_BAD, rank
-from nsync.preservation.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.visibility import Audience, Located
 from nsync.rucio_bridge.completeness import current_sums
+from nsync.rucio_bridge.copies import tables
+from nsync.rucio_bridge.copies.definition import CopyDefinition, CountedRse, HoldStates
+from nsync.rucio_bridge.copies.reasons import FOUND_BAD, rank
+from nsync.rucio_bridge.copies.tables import DISK, MIXED, TAPE, DamageReport, Holding, PublicDataset, RseHolding
 from nsync.rucio_bridge.sums import SHOWN, FileSum, Placement, Sums, by_placement, files_in, shared_types
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.peers.freshness import LEFT, SILENT

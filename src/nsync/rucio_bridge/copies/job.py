@@ -21,12 +21,12 @@ from typing import NamedTuple, Optional
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.count import Counting
-from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture import stale
+from nsync.rucio_bridge.copies import tables as copies
+from nsync.rucio_bridge.copies.count import Counting
+from nsync.rucio_bridge.copies.tables import PublicDataset
 from nsync.rucio_bridge.sums import Sums, replica_grants
 from nsync.store import comparisons, due
 from nsync.store.due import DueRow

@@ -15,8 +15,8 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, encode_op
-from nsync.preservation.copies.definition import CopyDefinition
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge.copies.definition import CopyDefinition
 from nsync.rucio_bridge.sums import PRIVATE, Placement, Sums, files_in, shared_types
 
 

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import checks
 from nsync.core.namespace.checks import SignedCheck
-from nsync.preservation.copies.reasons import rank
-from nsync.preservation.copies.tables import MIXED, Holding, PublicDataset, RseHolding
+from nsync.rucio_bridge.copies.reasons import rank
+from nsync.rucio_bridge.copies.tables import MIXED, Holding, PublicDataset, RseHolding
 
 METHODS = ("listed", "opened", "read")
 """The methods of a check, the weakest first. Only the last one verifies."""

@@ -19,10 +19,10 @@ from nsync.core.catalogue.entries import ReplicaEntry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import holds, storage
 from nsync.core.namespace.keys import Did, Replica, Rse
-from nsync.preservation.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.foreign_storage import addresses_below
 from nsync.rucio_access.tables.rse_rows import LocalRse, own_entry, protocol_of, protocol_rows
+from nsync.rucio_bridge.copies.reasons import CACHE, NO_GRANT, SAME_ADDRESS
 from nsync.rucio_bridge.storage import own_storage, readable
 from nsync.rucio_bridge.sums import AVAILABLE, SHOWN, SUSPENDED, Placement, StoredAt
 
