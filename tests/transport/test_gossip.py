@@ -30,7 +30,8 @@ from nsync.transport.exchange import Peer
 from nsync.transport.gossip import RELAY_S_MAX, Gossip
 from nsync.transport.http.client import open_session
 from nsync.transport.http.request_checks import PEER_REQUESTS_MAX
-from nsync.transport.peer_state import CLOCK_HEADER, Meter
+from nsync.transport.peer_clocks import CLOCK_HEADER
+from nsync.transport.peer_state import Meter
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.messages import Roster

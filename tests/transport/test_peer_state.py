@@ -15,17 +15,8 @@ from hypothesis import strategies as st
 
 from nsync.core.log.heads import Head
 from nsync.store.peers.peer_record import PeerRecord
-from nsync.transport.peer_state import (
-    BACKOFF_MS_FIRST,
-    BACKOFF_MS_MAX,
-    BACKOFF_MS_MIN,
-    CALLED_MS_MIN,
-    CLOCK_AGE_MS_MAX,
-    SAMPLES,
-    Meter,
-    PeerState,
-    median_ahead_ms,
-)
+from nsync.transport.peer_clocks import CLOCK_AGE_MS_MAX, SAMPLES, median_ahead_ms
+from nsync.transport.peer_state import BACKOFF_MS_FIRST, BACKOFF_MS_MAX, BACKOFF_MS_MIN, CALLED_MS_MIN, Meter, PeerState
 
 randoms = st.integers().map(random.Random)
 

@@ -20,7 +20,7 @@ from nsync.common.clocks import wall_ms
 from nsync.common.wording import age, size
 from nsync.errors import NotAuthorised
 from nsync.store.peers.peer_record import PeerRecord
-from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
+from nsync.transport.peer_clocks import SIGN_AHEAD_MS_MAX
 
 if TYPE_CHECKING:
     from nsync.monitoring.peers import PeerReport

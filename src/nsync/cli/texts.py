@@ -15,7 +15,7 @@ from nsync.common.wording import age, by_sentence, counted, size
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.errors import some_of
-from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
+from nsync.transport.peer_clocks import SIGN_AHEAD_MS_MAX
 
 if TYPE_CHECKING:
     from nsync.curation.did_report import DidStatus

@@ -22,7 +22,8 @@ from nsync.instance.config import Settings
 from nsync.store.logs.stamps import peers_ms
 from nsync.store.peers import peer_table
 from nsync.store.transaction import Transaction
-from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX, Meter, clock_problem, clock_problem_from, median_ahead_ms
+from nsync.transport.peer_clocks import SIGN_AHEAD_MS_MAX, clock_problem, clock_problem_from, median_ahead_ms
+from nsync.transport.peer_state import Meter
 from nsync.transport.protocol import sync_plan
 
 ASK_S_MAX = 3.0

@@ -12,7 +12,7 @@ from nsync.crdt.clock import AHEAD_MS_MAX
 from nsync.store.logs import stamps
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.transaction import Transaction
-from nsync.transport.peer_state import CLOCK_AGE_MS_MAX, clock_problem, clock_problem_from
+from nsync.transport.peer_clocks import CLOCK_AGE_MS_MAX, clock_problem, clock_problem_from
 
 _CURE = "rotate_key() of a member of Namespace.join"
 

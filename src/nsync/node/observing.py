@@ -43,7 +43,7 @@ from nsync.store.peers.running_nodes import NodeRecord, this_process
 from nsync.store.sql import single_statements
 from nsync.transport.gossip import Gossip
 from nsync.transport.http.health import NO_DATABASE, Reasons
-from nsync.transport.peer_state import clock_problem
+from nsync.transport.peer_clocks import clock_problem
 
 LOG = logging.getLogger(__name__)
 

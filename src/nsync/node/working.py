@@ -33,7 +33,7 @@ from nsync.store import schema, token_key
 from nsync.store.logs import progress
 from nsync.store.sql import sequences, single_statements
 from nsync.transport.gossip import Gossip
-from nsync.transport.peer_state import clock_problem
+from nsync.transport.peer_clocks import clock_problem
 
 LOG = logging.getLogger(__name__)
 

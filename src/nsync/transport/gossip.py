@@ -38,7 +38,8 @@ from nsync.core.log.heads import Head, PeerStatusReport, WithdrawnHoldings
 from nsync.errors import NsyncError
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.exchange import Exchange, Peer
-from nsync.transport.peer_state import Meter, PeerState, median_ahead_ms
+from nsync.transport.peer_clocks import median_ahead_ms
+from nsync.transport.peer_state import Meter, PeerState
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.protocol.messages import Roster

@@ -27,7 +27,7 @@ from nsync.store.transaction import Transaction
 from nsync.store.update import updater
 from nsync.store.update.deriver import Deriver
 from nsync.store.update.pending import PendingState
-from nsync.transport import peer_state
+from nsync.transport import peer_clocks, peer_state
 from nsync.transport.http import tls
 from nsync.transport.http.request_checks import RequestChecks
 from nsync.transport.peer_state import Meter, PeerState
@@ -322,7 +322,7 @@ LOG_FAULTS = (
     # ---- gossip
     Fault(
         "one of two peers can keep an instance from signing",
-        function(peer_state.median_high, median_low),
+        function(peer_clocks.median_high, median_low),
         f"{PEERS}::test_half_of_the_peers_keep_nobody_from_signing",
     ),
     Fault(

@@ -11,7 +11,7 @@ from typing import Optional
 import aiohttp
 
 from nsync.transport.http.answers import IDLE_S_MAX
-from nsync.transport.peer_state import CLOCK_HEADER
+from nsync.transport.peer_clocks import CLOCK_HEADER
 from nsync.transport.protocol import messages
 
 _BODY_MB = messages.BODY_BYTES_MAX >> 20
