@@ -121,7 +121,7 @@ def test_a_node_tells_its_peers_at_once_that_it_may_be_restored(bed, postgres_se
         meter, atlas, cms = Meter(), bed.charter.by_name("atlas"), bed.charter.by_name("cms")
         async with open_session() as http:
             await PeerClient(http, bed.charter, atlas, cms, KEYS["atlas"], meter).hello(bytes(16))
-        return meter.vouches
+        return meter.hello.vouches
 
     with postgres_server.database(template=rucio_on_postgres) as url:
         (cms,) = places(bed, url, "cms", ["cms"], 1)

@@ -92,7 +92,7 @@ async def test_only_an_answer_to_hello_changes_what_is_known(
 
     app, meter = web.Application(), Meter()
     app.router.add_post(messages.PATH + "hello", hello)
-    meter.version, meter.compared = "0.3.0", WORD
+    meter.hello.version, meter.hello.compared = "0.3.0", WORD
     async with federation("ab", start=False) as (a, b), client(a, b, meter=meter) as calls:
         b.listener = Listener(app)
         await b.listener.start("127.0.0.1", b.port)
@@ -101,4 +101,4 @@ async def test_only_an_answer_to_hello_changes_what_is_known(
         else:
             with pytest.raises(TransportError):
                 await calls.hello(bytes(16))
-    assert (meter.version, meter.compared, told) == (version, word, [nsync.__version__])
+    assert (meter.hello.version, meter.hello.compared, told) == (version, word, [nsync.__version__])

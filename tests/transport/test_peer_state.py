@@ -112,40 +112,40 @@ def answered(*clocks: int, now_ms: int = 1000) -> Meter:
     here showed `now_ms`."""
     meter = Meter()
     for clock in clocks:
-        meter.note_answer(now_ms, now_ms, str(clock))
+        meter.clock.note_answer(now_ms, now_ms, str(clock))
     return meter
 
 
 def test_a_clock_is_compared_at_the_middle_of_the_round_trip() -> None:
     meter = Meter()
-    meter.note_answer(1000, 1400, str(WALL_MS + 5200))
-    assert meter.round_trip_ms == 400
-    assert meter.offset_ms(1400, WALL_MS + 400) == 5000
+    meter.clock.note_answer(1000, 1400, str(WALL_MS + 5200))
+    assert meter.clock.round_trip_ms == 400
+    assert meter.clock.offset_ms(1400, WALL_MS + 400) == 5000
 
 
 @pytest.mark.parametrize("clock", ["", "x", "-5", "1.5", "9" * 16, "9" * 15, "١٢٣" * 6, " 5"])
 def test_what_is_no_time_is_no_clock(clock: str) -> None:
     meter = Meter()
-    meter.note_answer(0, 10, clock)
-    assert meter.offset_ms(10, WALL_MS) is None
-    assert meter.round_trip_ms == 10
+    meter.clock.note_answer(0, 10, clock)
+    assert meter.clock.offset_ms(10, WALL_MS) is None
+    assert meter.clock.round_trip_ms == 10
 
 
 def test_one_wrong_answer_moves_nothing() -> None:
     meter = answered(*[WALL_MS + 50] * (SAMPLES - 1), 0)
-    assert meter.offset_ms(1000, WALL_MS) == 50
+    assert meter.clock.offset_ms(1000, WALL_MS) == 50
 
 
 def test_when_the_clock_here_is_put_right_it_is_right_at_once() -> None:
     meter = answered(WALL_MS)
-    assert meter.offset_ms(1000, WALL_MS + 60_000) == -60_000
-    assert meter.offset_ms(1100, WALL_MS + 100) == 0
+    assert meter.clock.offset_ms(1000, WALL_MS + 60_000) == -60_000
+    assert meter.clock.offset_ms(1100, WALL_MS + 100) == 0
 
 
 def test_a_clock_that_was_not_measured_for_long_is_ignored() -> None:
     meter = answered(WALL_MS)
-    assert meter.offset_ms(1000 + CLOCK_AGE_MS_MAX, WALL_MS + CLOCK_AGE_MS_MAX) == 0
-    assert meter.offset_ms(1001 + CLOCK_AGE_MS_MAX, WALL_MS + 1 + CLOCK_AGE_MS_MAX) is None
+    assert meter.clock.offset_ms(1000 + CLOCK_AGE_MS_MAX, WALL_MS + CLOCK_AGE_MS_MAX) == 0
+    assert meter.clock.offset_ms(1001 + CLOCK_AGE_MS_MAX, WALL_MS + 1 + CLOCK_AGE_MS_MAX) is None
 
 
 @pytest.mark.parametrize(

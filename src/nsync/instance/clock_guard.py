@@ -56,4 +56,4 @@ async def _ahead_ms(settings: Settings, peers: Sequence[Instance], digest: bytes
     meters = [Meter() for _ in peers]
     async with open_session(settings.source_address) as http:
         await asyncio.gather(*map(ask, peers, meters))
-    return median_ahead_ms(meter.offset_ms(monotonic_ms(), wall_ms()) for meter in meters)
+    return median_ahead_ms(meter.clock.offset_ms(monotonic_ms(), wall_ms()) for meter in meters)

@@ -135,7 +135,7 @@ async def _ping(settings: Settings, peer: Instance, heads: list[Head]) -> PingRe
             await client.hello(sync_plan.digest(heads))
     except NsyncError as failure:
         error = failure
-    return PingResult(meter.round_trip_ms, meter.offset_ms(monotonic_ms(), wall_ms()), error)
+    return PingResult(meter.clock.round_trip_ms, meter.clock.offset_ms(monotonic_ms(), wall_ms()), error)
 
 
 def _head_json(head: Head) -> dict[str, Any]:

@@ -221,7 +221,7 @@ class Gossip:
         self._unmet = set(self._links)
         self.all_met.clear()
         for name, link in self._links.items():
-            link.meter.vouches = False
+            link.meter.hello.vouches = False
             link.want_exchange()
             self.reset(name)
 
@@ -271,7 +271,7 @@ class Gossip:
         """Returns how far the clock here is ahead of the median of the peers' clocks, or None if
         none is known (R3.7)."""
         now_ms, now_wall_ms = monotonic_ms(), wall_ms()
-        return median_ahead_ms(meter.offset_ms(now_ms, now_wall_ms) for meter in self.meters.values())
+        return median_ahead_ms(meter.clock.offset_ms(now_ms, now_wall_ms) for meter in self.meters.values())
 
     # ---- when to exchange
 

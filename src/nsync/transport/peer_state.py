@@ -1,9 +1,12 @@
-"""Keeps the state of a peer: when it last answered, why it fails, when it is tried again, and what
-was measured.
+"""Keeps what this instance knows about one peer: how the exchanges with it go (`PeerState`), and
+what its requests and answers have shown (`Meter`). Together they give the `PeerRecord` that is
+stored, and that `nsync peer list` shows.
 
-After each failure in a row the longest possible pause doubles, from BACKOFF_MS_FIRST to
-BACKOFF_MS_MAX. The pause is a random time below that (full jitter). So the peers of a node that was
-down do not all come back at the same moment. A success ends the pause at once.
+Say that cms is down, so that each exchange of atlas with it fails. atlas then backs off.
+
+After each failure in a row, the longest possible pause doubles, from BACKOFF_MS_FIRST to
+BACKOFF_MS_MAX. The pause is a random time below that (full jitter), so the peers of cms do not all
+come back at the same moment. A success ends the pause at once. Each event gives a new `PeerState`:
 
     event         failures   since        next try       reason
     answered      –          –            –              –          (last contact is noted)
@@ -11,13 +14,9 @@ down do not all come back at the same moment. A success ends the pause at once.
     failed        + 1        now if none  now + pause    as given
     called        –          –            now            –
 
-A peer has *called* when it sends a request to this instance. If it was silent before, its back-off
-ends, but at most once in CALLED_MS_MIN: perhaps the peer can reach this instance, but this instance
-cannot reach the peer. If the peer had answered, and the exchange still failed, the back-off stays.
-
-`Meter` gathers what exchanges with a peer measure: bytes, round trip, the peer's clock, its heads.
-The peer's clock is the median of its last answers. It is compared with a clock that never jumps. So
-when a wrong wall clock here is corrected, the comparison is right at once.
+cms has *called* when it sends a request to atlas. If it was silent before, it probably runs again,
+so the back-off ends. That happens at most once in CALLED_MS_MIN: perhaps cms can reach atlas, but
+atlas cannot reach cms. If cms had answered, and the exchange still failed, the back-off stays.
 
 Pure: `now_ms` (of a clock that never jumps), `wall_ms` and `rng` are passed in.
 """
@@ -25,15 +24,13 @@ Pure: `now_ms` (of a clock that never jumps), `wall_ms` and `rng` are passed in.
 from __future__ import annotations
 
 import random
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from statistics import median_low
 from typing import Optional
 
 from nsync.core.log.heads import Head, PeerStatusReport
 from nsync.store.peers.peer_record import PeerRecord
-from nsync.transport.peer_clocks import CLOCK_AGE_MS_MAX, CLOCK_MS_MAX, SAMPLES
+from nsync.transport.peer_clocks import PeerClock
 
 BACKOFF_MS_MIN = 100
 """The shortest pause: a peer that refuses connections must not be called in a loop."""
@@ -106,59 +103,54 @@ class PeerState:
         return max(0, self.next_try_ms - now_ms)
 
 
+@dataclass
+class LastHello:
+    """What a peer has said about itself in its last valid answer to the request `hello`, and since
+    then. The next such answer replaces it whole."""
+
+    version: Optional[str] = None
+    """The release of nsync that the peer runs (PeerRecord.version)."""
+    compared: Optional[PeerStatusReport] = None
+    """The status report of the peer."""
+    vouches: bool = True
+    """Whether its heads tell what is missing here (PeerRecord.vouches)."""
+    later_version: Optional[str] = None
+    """The release that the peer has named in a request since then. It counts while the peer does
+    not answer, as a member without incoming connections never does."""
+
+
 class Meter:
-    """Measures the exchanges with one peer, those that either side began. Use it on one event
-    loop."""
+    """Holds the newest observations of one peer, whichever side sent the request.
+
+    The gossip makes one for each peer, and shares it with the HTTP client and the server, which
+    write into it. So it lasts as long as the gossip, and no failure resets it: while cms is down,
+    atlas still knows its last heads. Use it on one event loop.
+    """
 
     def __init__(self) -> None:
         self.bytes_in = 0
         self.bytes_out = 0
-        self.round_trip_ms: Optional[int] = None
+        self.clock = PeerClock()
+        self.hello = LastHello()
         self.heads: Optional[tuple[Head, ...]] = None
-        self.unreached = ""
-        """Why the peer cannot reach this instance, as it reported in its last answer; empty if
-        it can."""
-        self.version: Optional[str] = None
-        """The release that the peer reported in its last answer to hello
-        (PeerRecord.version)."""
-        self.compared: Optional[PeerStatusReport] = None
-        """What the peer reported of its comparisons in that answer."""
+        """The heads that the peer last reported; None if it never did."""
+        self._heads_ms = 0
+        """When it reported them."""
         self.called_ms: Optional[int] = None
         """When the peer last sent a signed request."""
-        self.called_version: Optional[str] = None
-        """The release that it has named in a request since its last answer. It counts while the
-        peer does not answer, as a member without incoming connections never does."""
-        self.vouches = True
-        """Whether its heads tell what is missing here (PeerRecord.vouches)."""
-        self._heads_ms = 0
-        self._clock_ms = 0
-        self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
-        """The peer's wall time minus the steady time here, for each of the last answers."""
+        self.unreached = ""
+        """Why the peer cannot reach this instance; empty if it can. It is no part of `hello`,
+        because a refusal also reports it, and a request of the peer ends it."""
 
     def count_bytes(self, received: int, sent: int) -> None:
         """Adds bytes that came from the peer and bytes that went to it."""
         self.bytes_in += received
         self.bytes_out += sent
 
-    def note_answer(self, asked_ms: int, now_ms: int, clock: str) -> None:
-        """Notes the answer to a request of `asked_ms`. `clock` is the wall time that the peer
-        reports."""
-        self.round_trip_ms = now_ms - asked_ms
-        if clock.isdecimal() and len(clock) <= 15 and int(clock) <= CLOCK_MS_MAX:
-            self._ahead_ms.append(int(clock) - (asked_ms + now_ms) // 2)
-            self._clock_ms = now_ms
-
     def note_heads(self, heads: Sequence[Head], now_ms: int) -> None:
         """Notes the heads that the peer reports."""
         self.heads = tuple(heads)
         self._heads_ms = now_ms
-
-    def offset_ms(self, now_ms: int, wall_ms: int) -> Optional[int]:
-        """Returns how far the peer's clock is ahead of the clock here, or None if it has not
-        reported its time for CLOCK_AGE_MS_MAX."""
-        if not self._ahead_ms or now_ms - self._clock_ms > CLOCK_AGE_MS_MAX:
-            return None
-        return median_low(self._ahead_ms) - (wall_ms - now_ms)
 
     def record(self, state: PeerState, now_ms: int, wall_ms: int) -> PeerRecord:
         """Returns all that is known of the peer, with wall times, for the database."""
@@ -166,12 +158,15 @@ class Meter:
         def wall(steady_ms: Optional[int]) -> Optional[int]:
             return None if steady_ms is None else steady_ms - now_ms + wall_ms
 
+        version = self.hello.version
+        if state.failures and self.hello.later_version:
+            version = self.hello.later_version
         return PeerRecord(
             name=state.name,
             written_ms=wall_ms,
             contact_ms=wall(state.last_contact_ms),
-            round_trip_ms=self.round_trip_ms,
-            offset_ms=self.offset_ms(now_ms, wall_ms),
+            round_trip_ms=self.clock.round_trip_ms,
+            offset_ms=self.clock.offset_ms(now_ms, wall_ms),
             heads=self.heads,
             heads_ms=wall(self._heads_ms) if self.heads is not None else None,
             bytes_in=self.bytes_in,
@@ -182,10 +177,10 @@ class Meter:
             reason=state.reason,
             refusal=state.refusal,
             unreached=self.unreached,
-            version=self.called_version if state.failures and self.called_version else self.version,
-            compared=self.compared,
+            version=version,
+            compared=self.hello.compared,
             called_ms=wall(self.called_ms) if state.failures else None,
-            vouches=self.vouches,
+            vouches=self.hello.vouches,
         )
 
     def restore(self, record: PeerRecord, now_ms: int, wall_ms: int) -> PeerState:
@@ -194,12 +189,15 @@ class Meter:
         peer does not end the restored pause."""
 
         def steady(then_ms: Optional[int]) -> Optional[int]:
+            # A stored time that lies in the future counts as now.
             return None if then_ms is None else min(then_ms - wall_ms, 0) + now_ms
 
         self.bytes_in, self.bytes_out = record.bytes_in, record.bytes_out
-        self.round_trip_ms, self.heads, self.unreached = record.round_trip_ms, record.heads, record.unreached
-        self.version, self.compared = record.version, record.compared
-        self._heads_ms, self.called_ms = steady(record.heads_ms) or 0, steady(record.called_ms)
+        self.clock.round_trip_ms = record.round_trip_ms
+        self.hello.version, self.hello.compared = record.version, record.compared
+        self.heads, self._heads_ms = record.heads, steady(record.heads_ms) or 0
+        self.called_ms, self.unreached = steady(record.called_ms), record.unreached
+        # The wall clock may have been set back since, and that must not make the pause longer.
         pause_ms = max(0, min((record.next_try_ms or 0) - wall_ms, BACKOFF_MS_MAX))
         return PeerState(
             record.name,

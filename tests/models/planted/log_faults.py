@@ -30,7 +30,8 @@ from nsync.store.update.pending import PendingState
 from nsync.transport import peer_clocks, peer_state
 from nsync.transport.http import tls
 from nsync.transport.http.request_checks import RequestChecks
-from nsync.transport.peer_state import Meter, PeerState
+from nsync.transport.peer_clocks import PeerClock
+from nsync.transport.peer_state import PeerState
 from nsync.transport.protocol.request_signature import RequestVerifier
 from tests.models.planted.faults import Fault, _nothing_waits, function, method, wrapped
 
@@ -48,7 +49,7 @@ Original = Callable[..., Any]
 def _as_when_it_was_heard(original: Original) -> Original:
     first: dict[int, Any] = {}
 
-    def offset_ms(self: Meter, now_ms: int, wall_ms: int) -> Any:
+    def offset_ms(self: PeerClock, now_ms: int, wall_ms: int) -> Any:
         return first.setdefault(id(self), original(self, now_ms, wall_ms))
 
     return offset_ms
@@ -327,7 +328,7 @@ LOG_FAULTS = (
     ),
     Fault(
         "a clock that was corrected counts as wrong until the peers are asked again",
-        wrapped(Meter, "offset_ms", _as_when_it_was_heard),
+        wrapped(PeerClock, "offset_ms", _as_when_it_was_heard),
         f"{PEERS}::test_when_the_clock_here_is_put_right_it_is_right_at_once",
     ),
     Fault(
