@@ -207,7 +207,7 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     assert ops > 0
     assert state["homes"] == {
         "columns": ["organisation: scopes", "cms", "atlas"],
-        "rows": [["atlas: atlas", f"{ops} ops behind", f"{ops} ops ahead"]],
+        "rows": [["atlas: atlas", f"{ops} log entries behind", f"{ops} log entries ahead"]],
     }
     assert "default-src 'self'" in headers["Content-Security-Policy"]
     assert (headers["X-Content-Type-Options"], headers["Referrer-Policy"]) == ("nosniff", "no-referrer")

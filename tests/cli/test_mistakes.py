@@ -54,7 +54,7 @@ MISTAKES = [
     ("bridge allow {}", "atlsa", 1, "there is no scope 'atlsa' here"),
     ("bridge allow --metadata {}", "reveiw_*", 1, "the pattern reveiw_* is not in effect"),
     ("bridge allow --value {}", "/store/user", 1, "a folder that ends with a slash"),
-    ("bridge install --drop {}", "ab" * 32, 1, "the upgrade voids no such key or version"),
+    ("bridge install --drop {}", "ab" * 32, 1, "the upgrade invalidates no such key or version"),
     ("charter keygen {}", "HOME/none/root.key", 1, "cannot be written: No such file"),
     ("charter sign {} --root HOME/root.key", "HOME/rucio.cfg", 1, "cannot be read as JSON"),
     ("charter sign HOME/export.json --yes --root {}", "HOME/rucio.cfg", 1, "does not hold 64 hexadecimal digits"),

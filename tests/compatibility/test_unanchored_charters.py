@@ -73,7 +73,7 @@ def test_an_upgrade_stops_at_a_forged_line_until_it_is_dropped(member: Callable[
     way = f"bridge install --drop {false[-2].hash.hex()} --drop {STRAY.public.hex()}"
     for command in ("bridge install", "serve --run-once", way.rpartition(" --drop")[0]):
         assert way in cms.says(*command.split(), code=1)
-    assert "voids no such key" in cms.says("bridge", "install", "--drop", "abc", code=1)
+    assert "invalidates no such key" in cms.says("bridge", "install", "--drop", "abc", code=1)
     assert shown(cms)
     cms.says(*way.split())
     run_node(cms)

@@ -53,7 +53,7 @@ def test_a_delta_at_a_limit_is_read(parts):
         *(({"base": base, "seqs": []}, "version is out of range") for base in (-1, 6, True)),
         *(({"base": 0, "last": last, "seqs": []}, "version is out of range") for last in (-1, 0, True)),
         *(({"seqs": seqs}, "out of order") for seqs in ([2], [6], [3, 3], [4, 4], [4, 3])),
-        *(({part: value}, "stamp is out of range") for part in ("ms", "logical") for value in (-1, 2**48 + 1)),
+        *(({part: value}, "timestamp is out of range") for part in ("ms", "logical") for value in (-1, 2**48 + 1)),
         *(({"seen": (index, 1)}, "unknown author") for index in (-1, 2)),
         *(({"seen": (0, seq)}, "unknown change") for seq in (0, 3)),
         *(({"keys": keys}, "a value for each") for keys in ([], ["k", "l"], "k")),

@@ -74,7 +74,7 @@ def valid_keys(site: Site) -> list[bytes]:
 
 
 def test_with_stolen_the_own_changes_are_stated_again_and_the_thiefs_are_not(wrong: WrongStamp) -> None:
-    assert "stated 2 changesets again" in wrong.says("key", "rotate", "--stolen", "--root", wrong.root)
+    assert "signed 2 changesets again" in wrong.says("key", "rotate", "--stolen", "--root", wrong.root)
     assert wrong.shown() == {"before", "after"}
     assert valid_keys(wrong.atlas) == [SigningKey.load(wrong.cms.home / "nsync.key").public]
 
@@ -87,7 +87,7 @@ def test_with_an_offline_root_key_one_round_is_enough(wrong: WrongStamp, options
     assert valid_keys(wrong.cms) == [KEYS["cms"].public], "an export changes nothing"
     wrong.cms.publish(dataset("cms:meanwhile"))
     wrong.says("charter", "sign", file, "--root", wrong.root)
-    assert "stated 3 changesets again" in wrong.says(*rotate, "--import", file)
+    assert "signed 3 changesets again" in wrong.says(*rotate, "--import", file)
     assert wrong.shown() == {"before", "after", "meanwhile", *kept}
     assert valid_keys(wrong.atlas) == [SigningKey.load(wrong.cms.home / "nsync.key").public]
 
@@ -98,7 +98,7 @@ def test_a_job_that_has_only_the_new_key_leads_back(wrong: WrongStamp) -> None:
     assert "needs a key that has signed nothing yet" in wrong.says(*rotate, code=1)
     file.unlink()
     (new := SigningKey.generate()).save(file)
-    assert "stated 2 changesets again" in wrong.says(*rotate)
+    assert "signed 2 changesets again" in wrong.says(*rotate)
     assert wrong.shown() == {"before", "copied", "after"}
     assert valid_keys(wrong.atlas) == [new.public]
     assert "is the only valid key" in wrong.says(*rotate)

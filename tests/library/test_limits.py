@@ -21,16 +21,16 @@ def one_segment(monkeypatch):
 
 
 STREAMS = {
-    "statements": (lambda n: dataset(f"{D}{n}"), ValueError, r"too large.* [\d,]+ files and other statements"),
+    "statements": (lambda n: dataset(f"{D}{n}"), ValueError, r"too large.* [\d,]+ files and other changes"),
     "documents": (lambda n: opendata(f"{D}{n}", meta={"a": "x" * 300_000}), ValueError, "too large.* 1 MiB"),
     "values": (lambda n: set_metadata(f"{D}{n}", "a", "x" * 50_000), ValueError, "too large.* 1 MiB"),
     "names": (lambda n: dataset(f"{D}{n:01000}"), ValueError, r"too large.* \d MiB"),
-    "removals": (lambda n: remove(f"{D}{n}"), ValueError, "too large.* 4,097 files and other statements"),
+    "removals": (lambda n: remove(f"{D}{n}"), ValueError, "too large.* 4,097 files and other changes"),
     "long removals": (lambda n: remove(f"{D}{n:01000}"), ValueError, "too large.* 1 MiB"),
-    "one removal": (lambda _: remove(D, recursive=True), ValueError, "too large.* other statements"),
-    "one dataset": (lambda _: dataset(D), ValueError, "too large.* other statements"),
-    "one file": (lambda n: set_metadata(D, "events", n), ValueError, "too large.* other statements"),
-    "one state": (lambda _: replica_state(D, "DISK", "BAD"), ValueError, "too large.* other statements"),
+    "one removal": (lambda _: remove(D, recursive=True), ValueError, "too large.* other changes"),
+    "one dataset": (lambda _: dataset(D), ValueError, "too large.* other changes"),
+    "one file": (lambda n: set_metadata(D, "events", n), ValueError, "too large.* other changes"),
+    "one state": (lambda _: replica_state(D, "DISK", "BAD"), ValueError, "too large.* other changes"),
     "bytes of other scripts": (lambda n: set_metadata(D, f"k{n}", "€" * 10_000), NoEffect, "35 keys with 1050070"),
     "keys": (lambda n: set_metadata(D, f"k{n}", 1), NoEffect, f"k1000 of {D}: .* 1001 keys"),
     "bytes of a DID": (lambda n: set_metadata(D, f"k{n}", "x" * 600_000), NoEffect, "2 keys with 1200004 bytes"),
@@ -51,7 +51,7 @@ def test_a_removal_is_refused_if_it_stands_for_too_many_statements(atlas, one_se
     atlas.publish(dataset(D), [(file(f"{D}{n}", 1), attach(D, f"{D}{n}")) for n in range(60)])
     monkeypatch.setattr(segment, "OPS_MAX", 100)
     monkeypatch.setattr(Transaction, "publish", None)
-    with pytest.raises(ValueError, match=r"too large.* other statements"):
+    with pytest.raises(ValueError, match=r"too large.* other changes"):
         atlas.publish(remove(D, recursive=True))
 
 

@@ -84,7 +84,7 @@ def test_a_rehearsal_for_people(bed: Federation) -> None:
     assert process.printed().splitlines()[:3] == [
         "would publish: 1 scope",
         "would apply changesets: nothing",
-        "would apply statements: nothing",
+        "would apply changes: nothing",
     ]
     assert process.said() == ""
 

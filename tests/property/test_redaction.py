@@ -301,7 +301,7 @@ def test_a_voter_refuses_what_its_own_logs_do_not_prove():
         assert "not applied here" in refusal(cms, right)
         cms.pull(atlas)
         assert "is no old value of cms" in refusal(cms, right._replace(home="cms"))
-        assert "vouches for other ops" in refusal(cms, forged(federation, mark, body=bytes(16)))
+        assert "more than the old values" in refusal(cms, forged(federation, mark, body=bytes(16)))
         assert refusal(cms, right) == "it is signed"
         assert open_orders.waiting(cms.known) == [], "its home has not signed it"
 

@@ -184,7 +184,7 @@ def test_one_refusal_has_the_doubts_of_all_drafts(site, tmp_path):
     draft(site, "doubt.short", distribution={"number_files": 5, "size": 5000})
     NsyncClient().upload_record(RSE, PRIVATE, "doubt.hidden", [planted(tmp_path, {".notes": "a"})], DOCUMENT)
     said = refusal(site, f"{PRIVATE}:doubt.*", f"{PRIVATE}:mistyped")
-    for cause in ("4 of 5 records", "states an embargo", "fail as incomplete", "'.notes' is hidden", "no such draft"):
+    for cause in ("4 of 5 records", "declares an embargo", "fail as incomplete", "'.notes' is hidden", "no such draft"):
         assert cause in said
     assert run("--yes", "--include=.notes", f"{PRIVATE}:doubt.hidden", f"{PRIVATE}:doubt.none").exit_code == 0
 
@@ -348,7 +348,7 @@ def test_a_container_is_judged_and_published_with_all_that_it_makes_public(site,
     Client().set_metadata(PRIVATE, "box.f", "lifetime", 9999)
     settle([atlas, cms])
     said = refusal(site, outer)
-    for cause in (f"{record}\n- the document states an embargo", f"in {part}, a key of", "box.f expires"):
+    for cause in (f"{record}\n- the document declares an embargo", f"in {part}, a key of", "box.f expires"):
         assert cause in said
     assert "is hidden" in said
     assert "5 of 9 files" in said
@@ -441,7 +441,7 @@ def test_embargoed_data_wait_on_closed_storage_and_are_released_once_readers_can
     for again in (command, (did, folder / "a")):  # as a record, and as a plain upload
         assert "give --rse one that is not shared" in str(upload(*again).exception)
     early = refusal_of_both(site, did)
-    assert ("states an embargo" in early, "no shared RSE has" in early, "rucio rule add" in early) == (
+    assert ("declares an embargo" in early, "no shared RSE has" in early, "rucio rule add" in early) == (
         True,
         True,
         False,

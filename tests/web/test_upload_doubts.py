@@ -301,7 +301,7 @@ def test_an_embargo_covers_the_bytes_by_whichever_collection_they_are_reached(si
     client.update_opendata_did(scope=PRIVATE, name="box", meta={"title": "Open"})
     assert run("--record", inner, folder).exit_code == 0
     client.set_metadata(PRIVATE, "boxed--a", "embargo_until", "2099-01-01")
-    assert f"{file} states an embargo" in str(refused(site, "--publish", sample))
+    assert f"{file} declares an embargo" in str(refused(site, "--publish", sample))
     client.delete_metadata(PRIVATE, "boxed--a", "embargo_until")
     assert run("--yes", "--publish", inner).exit_code == 0
 

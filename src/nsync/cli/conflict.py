@@ -47,7 +47,7 @@ def conflict() -> None:
 
 @conflict.command(
     "list",
-    short_help="List conflicts and parked facts, and who must act.",
+    short_help="List conflicts and parked rows, and who must act.",
     epilog=examples("nsync conflict list", "nsync conflict list --all"),
 )
 @click.option(
@@ -59,15 +59,15 @@ def conflict() -> None:
 )
 @json_option("Print everything as JSON.")
 def list_(all_: bool, json_: bool) -> None:
-    """List conflicts and parked facts by their reasons, with what resolves them.
+    """List conflicts and parked rows by their reasons, with what resolves them.
 
-    A conflict is the same at every instance: a merge rule preferred one statement to another. The
+    A conflict is the same at every instance: a merge rule preferred one change to another. The
     list names the merge rule and the instance that must act, and begins with what this instance can
-    resolve. A parked fact concerns only this instance: its Rucio cannot take the rows. The list
-    also has your records that a grantee has erased or shrunk, the DIDs that you hide, and the
-    changesets that fail or are not applied yet.
+    resolve. A parked row was received, but does not fit this Rucio, and concerns only this
+    instance. The list also has your records that a grantee has erased or shrunk, the DIDs that you
+    hide, and the changesets that fail or are not applied yet.
 
-    Exit codes: 0 nothing needs you, 1 failed, 4 there are conflicts, parked facts or failing
+    Exit codes: 0 nothing needs you, 1 failed, 4 there are conflicts, parked rows or failing
     changesets.
     """
     with library.conflicts.unresolved() as unresolved:
@@ -85,21 +85,21 @@ def list_(all_: bool, json_: bool) -> None:
 
 
 @conflict.command(
-    short_help="Show those of one DID, scope, RSE or batch in detail.",
+    short_help="Show those of one DID, scope, RSE or changeset in detail.",
     epilog=examples("nsync conflict show atlas.open:run1", "nsync conflict show 'atlas 12-40'"),
 )
 @click.argument("what", type=param_types.DATA_OR_NAME)
 @json_option("Print everything as JSON.")
 def show(what: str, json_: bool) -> None:
-    """Show conflicts and parked facts about WHAT in detail.
+    """Show conflicts and parked rows about WHAT in detail.
 
-    WHAT is a DID (SCOPE:NAME), a scope, an RSE (INSTANCE/RSE), or a batch as 'conflict list' names
-    it. For a conflict, the command shows which statement is in effect, which was overruled, and who
-    must act. For a parked fact, it shows since when and why it is parked, whether Rucio has a row
-    for it, what waits for it, what resolves it, and what accepting its batch would do. For a
-    record that a grantee has erased or shrunk, it shows what is missing.
+    WHAT is a DID (SCOPE:NAME), a scope, an RSE (INSTANCE/RSE), or a parked changeset as 'conflict
+    list' names it. For a conflict, the command shows which change is in effect, which was
+    overruled, and who must act. For a parked row, it shows since when and why it is parked,
+    whether Rucio has an older one, what waits for it, what resolves it, and what accepting its
+    changeset would do. For a record that a grantee has erased or shrunk, it shows what is missing.
 
-    Exit codes: 0 nothing was found, 1 failed, 4 there are conflicts or parked facts.
+    Exit codes: 0 nothing was found, 1 failed, 4 there are conflicts or parked rows.
     """
     with library.conflicts.unresolved(what) as unresolved:
         warn(unresolved.unknown_name())
@@ -123,26 +123,26 @@ def show(what: str, json_: bool) -> None:
         "nsync conflict accept atlas.open:skim --merge --dry-run",
     )
 )
-@click.argument("batch", type=param_types.NAME)
-@click.option("--partial", is_flag=True, help="Leave the facts that do not fit parked. A batch requires this.")
+@click.argument("batch", metavar="WHAT", type=param_types.NAME)
+@click.option("--partial", is_flag=True, help="Leave the rows that do not fit parked. A changeset requires this.")
 @click.option("--merge", is_flag=True, help="Make your private DID the shared one of the same name.")
 @click.option("--dry-run", is_flag=True, help="Show what would be written, and change nothing.")
 @yes_option()
 @json_option()
 def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, json_: bool) -> None:
-    """Write the part of the parked BATCH that fits.
+    """Write the part of the parked changeset WHAT that fits.
 
-    The facts that do not fit, and those that depend on them, stay parked as 'BATCH rest'. Each is
+    The rows that do not fit, and those that depend on them, stay parked as 'WHAT rest'. Each is
     written when its cause is gone. The node writes the others in one transaction, within 30 s.
 
     To show beforehand what would be written, the command does it and rolls it back. This takes
     about 1 s for each 10000 files. On PostgreSQL the node and Rucio's writers wait only for the
     same rows. On SQLite they wait for all of it.
 
-    BATCH can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
+    WHAT can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
     accepts the removal: it ends the report, and changes no data.
 
-    With --merge, BATCH is a shared DID (SCOPE:NAME) that is parked because a private DID here has
+    With --merge, WHAT is a shared DID (SCOPE:NAME) that is parked because a private DID here has
     its name. The command shows what of the private one would leave this Rucio, and asks. The merge
     cannot be undone.
 
@@ -150,7 +150,7 @@ def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, jso
     """
     if merge:
         if partial:
-            raise click.UsageError("--merge takes a DID, and --partial a batch; give only one of them")
+            raise click.UsageError("--merge takes a DID, and --partial a changeset; give only one of them")
         _merge(batch, dry_run, yes, json_)
         return
     if (note := library.decisions.removal_note(batch)) is not None:
@@ -162,11 +162,11 @@ def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, jso
             click.echo(f"{'would be accepted' if dry_run else 'accepted'}: {note}")
         return
     if not partial and ":" in batch:
-        fail(f"no removal is reported for {batch}; 'nsync conflict list' lists the records and batches")
+        fail(f"no removal is reported for {batch}; 'nsync conflict list' lists the records and parked changesets")
     if not partial:
         fail(
-            f"a parked batch cannot be accepted as a whole; 'nsync conflict accept \"{batch}\" --partial' writes the"
-            " part that fits"
+            f"a parked changeset cannot be accepted as a whole; 'nsync conflict accept \"{batch}\" --partial' writes "
+            "the part that fits"
         )
     preview, question = library.decisions.preview_accept(batch), _Question(yes)
     error = next((parked_fact for parked_fact in preview.rest if parked_fact.stands_for_batch), None)
@@ -175,15 +175,15 @@ def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, jso
     if not json_:
         name = Batch.named(batch, BatchKind.PARTIAL).name
         click.echo(
-            f"{counted(preview.written, 'fact')} of {batch} can be written,"
-            f" {len(preview.rest)} will stay parked as '{name}':"
+            f"{counted(preview.written, 'row')} of {batch} can be written, {len(preview.rest)} will stay parked as "
+            f"'{name}':"
         )
         causes = [parked_fact for parked_fact in preview.rest if parked_fact.is_cause]
         waits = sorted(map(library.reasons.of_parked, causes), key=lambda wait: wait.reason)
         _print_parked(waits, all_=False, advises=False)
         _print_waiting(len(preview.rest) - len(causes))
     if not dry_run:
-        question.confirm(f"Write the other facts of {batch}?")
+        question.confirm(f"Write the other rows of {batch}?")
         library.decisions.accept(batch)
     if json_:
         rest = list(map(library.conflicts.fact_json, preview.rest))
@@ -218,16 +218,16 @@ def _merge(did: str, dry_run: bool, yes: bool, json_: bool) -> None:
     short_help="Publish local data again that another instance removed.",
     epilog=examples("nsync conflict publish 'cms 12-40 left'", "nsync conflict publish atlas.open:run1"),
 )
-@click.argument("batch", type=param_types.NAME)
+@click.argument("batch", metavar="WHAT", type=param_types.NAME)
 @yes_option()
 @json_option()
 def publish(batch: str, yes: bool, json_: bool) -> None:
     """Publish local data again after another instance removed them.
 
-    BATCH is a name that 'nsync conflict list' shows, and ends with 'left'. The node publishes the
+    WHAT is a name that 'nsync conflict list' shows, and ends with 'left'. The node publishes the
     current rows.
 
-    BATCH can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
+    WHAT can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
     restores its DIDs, its attachments and its state. It cannot bring lost bytes back.
 
     Exit codes: 0 done, 1 failed.
@@ -239,7 +239,7 @@ def publish(batch: str, yes: bool, json_: bool) -> None:
     if json_:
         as_json({"batch": batch, "published": count})
     else:
-        click.echo(f"the node publishes {counted(count, 'fact')} again")
+        click.echo(f"the node publishes {counted(count, 'row')} again")
 
 
 class _Question(Dialogue):
@@ -267,7 +267,7 @@ def _print_list(unresolved: Unresolved, all_: bool) -> None:
     else:
         _print_waiting(unresolved.waiting)
     for batch, leftovers in groupby(unresolved.leftovers(), key=lambda wait: wait.batch):
-        click.echo(f"no longer shared, but still in this Rucio (batch '{batch}'):")
+        click.echo(f"no longer shared, but still in this Rucio (under the name '{batch}'):")
         _print_first((wait.reason for wait in leftovers), all_)
     for wait in unresolved.unapplied:
         click.echo(wait.lines())

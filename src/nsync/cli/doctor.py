@@ -31,7 +31,7 @@ def doctor(segments: bool, verbose: bool, json_: bool) -> None:
     its code, which 'nsync status' and the manual use too, and its fix follows below it.
 
     With --segments it also verifies the signatures of the stored logs, and records damaged
-    segments. This takes a minute for 5 million ops, and the node can stay running.
+    segments. This takes a minute for 5 million log entries, and the node can stay running.
 
     Exit codes: 0 no problems, 1 failed, 4 something needs attention.
     """

@@ -59,7 +59,7 @@ def rotate(
     when the node signs with the new one, and every peer has received all that the old one signed.
     Until then the old key stays valid, and the same command revokes it later.
 
-    If a wrong clock has stamped a change far ahead ('stamp-ahead' in 'nsync status'), the old key
+    If a wrong clock has dated a change far ahead ('stamp-ahead' in 'nsync status'), the old key
     is revoked at once from before that change. The new key signs that change and all later ones
     again.
 

@@ -95,7 +95,7 @@ GROUPS = {
         "did": _server("provenance:did", "List open data; trace, hide or withdraw a DID."),
         "import": _server("importing:import_", "Register records, or the open data of another Rucio."),
         "log": _server("provenance:log", "List the changes of a DID, with their authors."),
-        "explain": _server("provenance:explain", "Explain why a DID is shown as it is."),
+        "explain": _server("provenance:explain", "Explain why a DID has its current values."),
         "conflict": _server("conflict:conflict", "Show merge conflicts, and changes that cannot be written."),
         "grant": _server("grant:grant", "Let other instances write in your scopes."),
         "guest": _server("guests:guest", "List and ban users of other instances."),

@@ -71,7 +71,7 @@ def _print_text(result: DryRun) -> None:
         click.echo(f"INCOMPLETE: {result.incomplete}.")
     click.echo(f"would publish: {_counts(result.published, result.is_all)}")
     click.echo(f"would apply changesets: {_counts(result.changesets, result.is_all)}")
-    click.echo(f"would apply statements: {_counts(result.applied, result.is_all)}")
+    click.echo(f"would apply changes: {_counts(result.applied, result.is_all)}")
     for fact, reason in result.parked[:LINES_MAX]:
         click.echo(f"would park {fact}: {reason}")
     _print_rest(len(result.parked) - LINES_MAX)

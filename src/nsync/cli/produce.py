@@ -51,8 +51,8 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
     type=click.Choice(list(profiles.PROFILES)),
     help="Which experiment's naming scheme to use; by default each instance uses its own.",
 )
-@_number("--count", click.IntRange(1, profiles.RELEASES_MAX), 10, "Releases at each instance.")
-@_number("--files", click.IntRange(1, 100_000), 10, "Files in each release.")
+@_number("--count", click.IntRange(1, profiles.RELEASES_MAX), 10, "Records at each instance.")
+@_number("--files", click.IntRange(1, 100_000), 10, "Files in each record.")
 @_number("--events", click.IntRange(1, 10_000_000), 1000, "Collisions in each file.")
 @_number(
     "--rate",
@@ -60,7 +60,7 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
     5.0,
     "Maximum files per second at each instance.",
 )
-@_number("--seed", click.IntRange(0), 1, "The seed of the generated releases.")
+@_number("--seed", click.IntRange(0), 1, "The seed of the generated records.")
 @_number("--workers", click.IntRange(1, 64), 2, "Processes on this machine.")
 @click.option(
     "--dask", metavar="ADDRESS", help="Use the workers of this Dask scheduler instead, such as tcp://host:8786."
@@ -73,7 +73,7 @@ def _number(name: str, type_: click.ParamType[Any], default: float, help_: str) 
     help="Register whole datasets, or each file as 'rucio upload' does.",
 )
 @click.option("--no-bytes", is_flag=True, help="Register large files without storing them, for load tests.")
-@json_option("Print a line of JSON for each release, and one for each instance at the end.")
+@json_option("Print a line of JSON for each record, and one for each instance at the end.")
 def produce(
     directory: Path,
     sites: tuple[str, ...],
@@ -89,12 +89,12 @@ def produce(
     no_bytes: bool,
     json_: bool,
 ) -> None:
-    """Publish releases of open data at several Rucio instances at once.
+    """Publish generated open data at several Rucio instances at once.
 
-    Each release is a record with a DOI, and consists of a container, a dataset and readable files.
+    Each record has a DOI, and consists of a container, a dataset and readable files.
     The same command with the same seed generates the same data, and resumes after an interruption.
 
-    Exit codes: 0 all releases are public, 1 some are not (the message says why), 2 wrong usage, 130
+    Exit codes: 0 all records are public, 1 some are not (the message says why), 2 wrong usage, 130
     interrupted.
     """
     instances = [_site(text) for text in sites] or _testbed_sites(directory)
@@ -152,7 +152,7 @@ def _print_site(progress: SiteProgress, json_: bool) -> None:
     else:
         click.echo(_summary(progress))
     if progress.without_document:
-        click.echo(f"The releases of {progress.site} have no title: Rucio on SQLite stores no documents.", err=True)
+        click.echo(f"The records of {progress.site} have no title: Rucio on SQLite stores no documents.", err=True)
 
 
 def _site(text: str) -> Site:
@@ -203,8 +203,8 @@ def _text(progress: SiteProgress, count: int) -> str:
 
 def _summary(progress: SiteProgress) -> str:
     return (
-        f"{progress.site}: {progress.releases} releases are public, {progress.failed} failed;"
-        f" added {progress.files} files, {progress.bytes / 1e6:.1f} MB"
+        f"{progress.site}: {progress.releases} records are public, {progress.failed} failed; added {progress.files} "
+        f"files, {progress.bytes / 1e6:.1f} MB"
     )
 
 

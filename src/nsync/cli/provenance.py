@@ -111,7 +111,7 @@ def did_status(did: str, limit: int, verbose: bool, json_: bool) -> None:
         click.echo(line)
     redact.print_report(report.did, redaction)
     if report.cut:
-        click.echo(f"older changesets are left out (--limit, now {limit} ops)")
+        click.echo(f"older changesets are left out (--limit, now {limit} log entries)")
 
 
 @click.group(

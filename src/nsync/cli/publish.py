@@ -41,7 +41,7 @@ class _DryRun(Exception):
     metavar="PATTERN",
     help="Publish matching files although they are hidden, or their names look like secrets.",
 )
-@click.option("--dry-run", is_flag=True, help="Check and show the release, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Check and show what would be published, and change nothing.")
 @yes_option("Publish without asking for confirmation. All checks still apply.")
 @json_option()
 @click.argument("drafts", nargs=-1, required=True, type=param_types.DID)
@@ -59,8 +59,8 @@ def publish(drafts: tuple[str, ...], include: tuple[str, ...], dry_run: bool, ye
     Each draft gets the same checks as with 'nsync upload --publish'. The command then shows a
     summary, and asks. If a draft changes after that summary, nothing is published.
 
-    Other members get the release as one change. 'nsync did status' tells the operator where a
-    record is in effect.
+    Other members get all these records in one changeset. 'nsync did status' tells the operator
+    where a record is in effect.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     help="Remove only the old values of this JSON key, or with opendata_meta those of the document. Can be repeated.",
 )
 @click.option("--with-content", is_flag=True, help="Include your own DIDs that are or were in these collections.")
-@click.option("--cancel", is_flag=True, help="Take back your order that waits for votes. Takes no DIDS.")
+@click.option("--cancel", is_flag=True, help="Take back your redaction request that waits for votes. Takes no DIDS.")
 @click.option("--dry-run", is_flag=True, help="Only list the old values, and sign nothing.")
 @signs_charter
 def redact(
@@ -55,7 +55,7 @@ def redact(
     """Remove the old open-data documents and JSON values of DIDS (SCOPE:NAME or a DOI) from the
     logs of all members. Once they have voted, this cannot be undone.
 
-    First correct or delete the value in your Rucio: a value that is shown is never removed. Of a
+    First correct or delete the value in your Rucio: a current value is never removed. Of a
     withdrawn or erased DID, all values are old. Names, columns, checksums and reasons stay in the
     logs, and your own rows are not changed.
 
@@ -63,15 +63,17 @@ def redact(
     half of the members must then agree with 'nsync approve'. 'nsync did status' shows who has
     removed the values.
 
-    Your organisation has one order at a time: a new one replaces the one that waits for votes.
-    Late votes can still complete an order that is replaced or cancelled.
+    Your organisation has one redaction request at a time: a new one replaces the one that waits for
+    votes. Late votes can still complete a request that is replaced or cancelled.
 
-    Exit codes: 0 done, 1 failed, 4 a concurrent value stays, or a redacted one is shown.
+    Exit codes: 0 done, 1 failed, 4 a concurrent value stays, or a redacted one is current again.
     """
     dialogue = AskingOnStderr(terminal.yes)
     if cancel:
         if dids or keys or with_content:
-            raise click.UsageError("--cancel takes back the whole order; leave out DIDS, --key and --with-content")
+            raise click.UsageError(
+                "--cancel takes back the whole redaction request; leave out DIDS, --key and --with-content"
+            )
         _print_cancelled(library.redacting.cancel(dry_run, signing, dialogue), dry_run, json_)
         return
     if not dids:
@@ -85,7 +87,7 @@ def redact(
         room = None if plan.room is None else plan.room._asdict()
         as_json({**listed, "fields": fields, "room": room, "signed": states_json(states)})
     elif plan.order is None:
-        click.echo("there is no further old value to remove; a value that is shown must be corrected in Rucio first")
+        click.echo("there is no further old value to remove; to remove a current value, correct it in Rucio first")
     elif dry_run:
         click.echo("nothing is signed; run this again without --dry-run")
     else:
@@ -126,7 +128,10 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
             click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")
         click.echo("this does not cover values that other members have only in their rows; their 'nsync status' does")
     for field in map(quoted, report.repeated):
-        click.echo(f"the SHOWN value of {field} repeats a redacted one; the home corrects it, and redacts again")
+        click.echo(
+            f"the CURRENT value of {field} repeats a redacted one; the owner of the DID must correct it, and run "
+            "'nsync did redact' again"
+        )
     for field in map(quoted, report.withheld):
         click.echo(f"the row here has a withheld value in {field}, a redacted field; give it a harmless value in Rucio")
     # Until those are corrected, the further old value may be the correction.
@@ -144,4 +149,4 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
         click.echo(f"{printable(str(did))} was erased, but members with a copy still have its old metadata.")
         click.echo(f"To remove that, its owner runs: nsync did withdraw {quote(str(did))}")
     if report.other_fields:
-        click.echo(f"no order covers the old values of {', '.join(map(quoted, report.other_fields))}")
+        click.echo(f"no redaction request covers the old values of {', '.join(map(quoted, report.other_fields))}")

@@ -99,7 +99,7 @@ def _print_details(checked: CheckedInstance) -> None:
 
 def _print_logs(report: StatusReport) -> None:
     """Prints the logs of which something is not applied here."""
-    table = Table("instance", "stored ops", "applied ops", "")
+    table = Table("instance", "log entries stored", "applied", "")
     for name, log in sorted(report.logs.items()):
         why = log.refused or report.waits.get(log.author, "")
         if why or log.stored != log.applied:

@@ -52,7 +52,7 @@ def _scopes(home: str, scopes: Sequence[str]) -> str:
 
 def _progress(progress: PeerProgress) -> str:
     if progress.ops:
-        return f"{counted(progress.ops, 'op')} {progress.state}"
+        return f"{counted(progress.ops, 'log entry')} {progress.state}"
     return {"same": "all", "unknown": "?"}.get(progress.state, progress.state)
 
 

@@ -148,7 +148,7 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
 
     All is checked before anything is stored. Secrets, and pointers of Git LFS or git-annex, are
     always refused. Where data become public or shared, so are hidden files, links that leave the
-    folder, an --exclude that matches nothing, embargoes, lifetimes, and a document that states more
+    folder, an --exclude that matches nothing, embargoes, lifetimes, and a document that counts more
     files than the record has.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.

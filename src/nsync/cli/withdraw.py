@@ -96,8 +96,8 @@ def withdraw(
             click.echo("no file is deleted from your storage; for secret files, run this again with --delete-files")
     if still_shared:
         raise ConfigError(
-            f"{some_of(still_shared)} is still in the shared namespace, although its withdrawal is recorded. To see"
-            f" who states it, run: nsync explain {quote(still_shared[0])}"
+            f"{some_of(still_shared)} is still in the shared namespace, although its withdrawal is recorded. To see "
+            f"who still publishes it, run: nsync explain {quote(still_shared[0])}"
         )
     if plan and deleted and (failure := library.deletion_texts.failure(plan, deleted)):
         raise ConfigError(failure)

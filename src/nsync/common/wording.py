@@ -32,8 +32,9 @@ def size(count: int) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """Returns a number with its noun, as "1 file" or "2 files"."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"
+    """Returns a number with its noun, as "1 file", "2 files" or "2 log entries"."""
+    plural = f"{noun[:-1]}ies" if noun.endswith("ry") else f"{noun}s"
+    return f"{count} {noun if count == 1 else plural}"
 
 
 def copies_of(count: int) -> str:

@@ -135,7 +135,7 @@ def _check_logs(logs: Any) -> None:
             if not (type(seq) is int and previous < seq <= last):
                 raise ValueError("a change is out of order")
             if not (type(ms) is type(logical) is int and 0 <= ms <= STAMP_MAX and 0 <= logical <= STAMP_MAX):
-                raise ValueError("a stamp is out of range")
+                raise ValueError("a timestamp is out of range")
             if not (type(keys) is type(values) is tuple and len(keys) == len(values) > 0):
                 raise ValueError("a change must have keys, and a value for each")
             check_keys(keys)

@@ -337,7 +337,7 @@ class Unresolved:
         known = {*self._all_batches, *rses, *names.scopes(tx.connection, tx.charter)}
         if self._name in known:
             return None
-        return f"there is no batch, scope or RSE {self._name!r} here{hint(self._name, known)}"
+        return f"there is no parked changeset, scope or RSE {self._name!r} here{hint(self._name, known)}"
 
 
 @contextmanager

@@ -65,7 +65,7 @@ def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
 def failure(plan: DeletionPlan, deleted: DeletedFiles) -> str:
     """Says why the deletion is incomplete; empty if the reaper gets all, and nothing can return."""
     lines = [*_left_to_do(plan, deleted), *_left_to_check(deleted.transfers)]
-    return "the withdrawal stands, but the deletion is incomplete: " + "\n".join(lines) if lines else ""
+    return "the withdrawal is in effect, but the deletion is incomplete: " + "\n".join(lines) if lines else ""
 
 
 def destination(transfer: Transfer) -> str:

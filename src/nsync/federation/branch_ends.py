@@ -57,8 +57,8 @@ class BranchEnd(NamedTuple):
         whose = "signed by this database" if self.signed_here else "signed elsewhere"
         about = f", about {', '.join(self.about)}" if self.about else ""
         return (
-            f"up to {self.end.seq}:{self.end.hash.hex()}, since {time_of(Stamp(self.since_ms, 0))}: {self.ops} ops,"
-            f" {whose}{about}"
+            f"up to {self.end.seq}:{self.end.hash.hex()}, since {time_of(Stamp(self.since_ms, 0))}: {self.ops} log "
+            f"entries, {whose}{about}"
         )
 
 

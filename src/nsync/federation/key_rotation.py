@@ -258,8 +258,8 @@ class _Keys:
             amendments.close_keys(entry, extra_ends)
         self._use_fresh_key()
         self._dialogue.note(
-            "Branches that this database has not signed are void, unless you named them with --keep. If one is"
-            " yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
+            "Branches that this database has not signed have no effect, unless you named them with --keep. If one is "
+            "yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
         )
         self._warn_of_other_copies(fresh)
 
@@ -288,7 +288,7 @@ class _Keys:
         # This stores the manifest too. The key file is replaced only once its new key is listed.
         count = wrong_stamp.go_back(bridge_of(self.settings), way, signed, fresh, wall_ms(), self.settings.is_new)
         self._use_fresh_key()
-        self._dialogue.note(f"the new key has stated {counted(count, 'changeset')} again")
+        self._dialogue.note(f"the new key has signed {counted(count, 'changeset')} again")
         self.signed += stored.states(stored.save(self._engine, signed, self.settings.key_file), made)
         self._warn_of_other_copies(fresh)
 

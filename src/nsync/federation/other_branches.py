@@ -48,8 +48,8 @@ class OtherBranch(NamedTuple):
     def __str__(self) -> str:
         changes = "; ".join([*self.changes, *([] if self.is_all else ["and more"])]) or "no data"
         return (
-            f"The branch up to {self.end.text()}, with {self.ops} ops since {time_of(Stamp(self.since_ms, 0))},"
-            f" has changed: {changes}"
+            f"The branch up to {self.end.text()}, with {self.ops} log entries since "
+            f"{time_of(Stamp(self.since_ms, 0))}, has changed: {changes}"
         )
 
 

@@ -40,12 +40,12 @@ from nsync.store.redaction.stated_values import valid_slots, with_large_values
 from nsync.store.sql.queries import chunks
 
 _OUT_OF_REACH = (
-    "A redaction does not reach the values that are shown now, nor names, columns, checksums and reasons. It does not"
-    " reach backups, downloads, or members that have left."
+    "A redaction does not remove current values, nor names, columns, checksums and reasons. It does not reach "
+    "backups, downloads, or members that have left."
 )
 _LATE_VOTES = (
-    "Signatures stay valid, so late votes can still complete that order. All members then carry it out, and 'nsync"
-    " status' tells you. Ask the members not to approve it"
+    "Signatures stay valid, so late votes can still complete that request. All members then carry it out, and 'nsync "
+    "status' tells you. Ask the members not to approve it"
 )
 VALUES_SHOWN_MAX, VALUE_CHARS_MAX = 20, 300
 """How many old values the home sees before it signs, and how much of each."""
@@ -93,7 +93,7 @@ def redact(
         dialogue.note(_OUT_OF_REACH)
         if plan.order is None:
             return plan, []
-        dialogue.note(f"The old values (at most {VALUES_SHOWN_MAX}), each without what is still shown:")
+        dialogue.note(f"The old values (at most {VALUES_SHOWN_MAX}), each without the part that is still current:")
         for line in islice(_differences(catalogue, orders.values_in(catalogue, [plan.order])), VALUES_SHOWN_MAX):
             dialogue.note(f"  {printable(line)}")
         version = open_orders.version_with(known, plan.order)
@@ -245,7 +245,7 @@ def _was_withdrawn(catalogue: Catalogue, did: Did) -> bool:
 def _require_own(tx: RucioTransaction, did: Did) -> None:
     if not tx.catalogue.statements.ever_about([did]):
         missing = names.no_did(tx.connection, tx.charter, did) or "it was never shared"
-        raise ConfigError(f"no log here has a statement about {did}; {missing}")
+        raise ConfigError(f"no log here has a change of {did}; {missing}")
     if not tx.charter.is_home(tx.me, did.scope):
         home = tx.charter.home(did.scope)
         raise ConfigError(
@@ -286,8 +286,8 @@ def _some_of(fields_named: Sequence[str]) -> str:
 def _warnings(plan: RedactionPlan) -> Iterator[str]:
     if plan.dropped:
         yield (
-            f"this REPLACES your order that waits for votes, and drops its redaction of {_some_of(plan.dropped)}. To"
-            f" keep that, name those too, or wait for the votes. {_LATE_VOTES}"
+            "this REPLACES your redaction request that waits for votes, and drops its redaction of "
+            f"{_some_of(plan.dropped)}. To keep that, name those too, or wait for the votes. {_LATE_VOTES}"
         )
     if plan.concurrent:
         yield (
@@ -296,13 +296,13 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
         )
     if plan.repeated:
         yield (
-            f"the SHOWN value of {_some_of(plan.repeated)} repeats what an earlier order has taken out, and stays."
-            " The old value may be your correction. Correct the shown one first"
+            f"the CURRENT value of {_some_of(plan.repeated)} repeats what an earlier redaction has removed, and stays "
+            "in the logs. The old value may be your correction. Correct the current one first"
         )
     if plan.in_rows:
         yield f"your own rows keep their values, and still have an old one in {_some_of(plan.in_rows)}"
     if plan.unchanged and plan.order is not None:
-        yield f"nothing is removed of {_some_of(plan.unchanged)}; a value that is shown must be corrected first"
+        yield f"nothing is removed of {_some_of(plan.unchanged)}; to remove a current value, correct it in Rucio first"
     if plan.imported:
         yield (
             f"the source of an import last had an old value of {_some_of(plan.imported)}; correct it there, since an"
@@ -365,7 +365,7 @@ def report_of(tx: RucioTransaction, did: Did) -> Optional[RedactionReport]:
     states = peers.states(catalogue, tx.me.name) if found.approved else {}
     repeated = returned_values.among(catalogue, known, found.covered)
     if repeated or found.waiting or found.remaining or found.covered.intersection(concurrent):
-        left = "the shown value repeats a redacted one" if repeated else "a further value is in the logs"
+        left = "the current value repeats a redacted one" if repeated else "a further value is in the logs"
         unfinished = RedactionState(NOT_YET, f"it has carried out what is approved, but {left}")
         states = {name: unfinished if state.state == DONE else state for name, state in states.items()}
     listed = withheld.of(tx.connection, [did])

@@ -148,8 +148,8 @@ def _wait_for_log(settings: Settings, name: str, dialogue: Dialogue) -> None:
         time.sleep(POLL_S)
     if silent and not instance.is_closed:
         dialogue.warn(
-            f"there is no answer from {', '.join(silent)}. Changes of {name} that have arrived only there become void;"
-            " 'nsync key rotate --keep SEQ:HASH' makes them valid again"
+            f"there is no answer from {', '.join(silent)}. Changes of {name} that have arrived only there lose their "
+            "effect; 'nsync key rotate --keep SEQ:HASH' makes them valid again"
         )
 
 
@@ -222,7 +222,7 @@ def _retired_entry(
             files_only_there = connection.scalar(_FILES_ONLY_THERE, {"origin": ORIGIN, "instance": name})
 
     amendments.close_keys(entry, ends)
-    dialogue.note(f"What {name} has published stays valid. Anything that it signs from now on is void.")
+    dialogue.note(f"What {name} has published stays valid. Anything that it signs from now on has no effect.")
     rse_names = ", ".join(rse.rse for rse in rses)
     if segments:
         dialogue.note(

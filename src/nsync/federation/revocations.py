@@ -83,8 +83,8 @@ def _to_drop_from(
         mistaken = [key for key in with_position if branches.missing(key.author, [position])]
         for key in mistaken or with_position:
             dialogue.note(
-                f"Every branch of the key {key.key.hex()} that does not lead to a remaining position is void. The key"
-                " signed:"
+                f"Every branch of the key {key.key.hex()} that does not lead to a remaining position loses its "
+                "effect. The key signed:"
             )
             for end in branch_ends(connection, charter, key.author):
                 dialogue.note(f"  {end}")

@@ -223,8 +223,8 @@ def _after_theft(
         )
     if member.name == settings.me.organisation and settings.me.author not in manifest_body(by_id[trusted]).authors:
         raise ConfigError(
-            f"--trust {trusted}: that manifest lacks the key of this instance, so all that the key has signed would"
-            " become void. Choose a later one"
+            f"--trust {trusted}: that manifest lacks the key of this instance, so all that the key has signed would "
+            "lose its effect. Choose a later one"
         )
     made, in_effect = roots.manifest_after_theft(known, member, by_id[trusted]), known.manifest(member.name)
     is_same = in_effect is not None and in_effect.body["instances"] == made.body["instances"]

@@ -40,11 +40,11 @@ def find(settings: Settings, stolen: bool, dialogue: Dialogue) -> Optional[WayBa
         if way is None:
             return None
         others_ahead = sorted(_instances_with_applied_wrong_stamps(tx) - {me.name})
-    dialogue.note(f"{way.first}. The key is revoked from there on, and a new one states these changes again")
+    dialogue.note(f"{way.first}. The key is revoked from there on, and a new one signs these changes again")
     if others_ahead:
         dialogue.warn(
-            f"a wrong stamp of {' and '.join(others_ahead)} is applied here, and the new key would inherit it. Let them"
-            " run this command first, or repeat it after them"
+            f"a wrong timestamp of {' and '.join(others_ahead)} is applied here, and the new key would inherit it. "
+            "Let them run this command first, or repeat it after them"
         )
     return way
 

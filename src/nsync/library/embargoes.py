@@ -29,8 +29,9 @@ def require_open(catalogue: Catalogue, ops: Sequence[bytes], now_ms: int) -> Non
                     found = restrictions(document_of(entry), now_ms) + restrictions(metadata_of(entry), now_ms)
                     for key, value in found:
                         raise ValueError(
-                            f"nothing is published: {did} would be PUBLIC, but states an embargo or restricted access"
-                            f" ({key} = {fields.show(value)}); wait until the data are open, and correct it if they are"
+                            f"nothing is published: {did} would be PUBLIC, but declares an embargo or restricted "
+                            f"access ({key} = {fields.show(value)}); wait until the data are open, and correct it if "
+                            "they are"
                         )
 
 

@@ -50,7 +50,7 @@ def in_one_changeset(items: Iterable[_P]) -> list[_P]:
     count = sum(count_ops(item) if isinstance(item, bytes) else 1 for item in taken)
     if size / OPS_BYTES_MAX > count / OPS_MAX:
         raise _too_large(f"{size >> 20} MiB")
-    raise _too_large(f"{count:,} files and other statements")
+    raise _too_large(f"{count:,} files and other changes")
 
 
 def _too_large(amount: str) -> ValueError:
@@ -72,7 +72,7 @@ def _with_joined_counted(items: Iterable[_Item]) -> Iterator[_Item]:
         elif isinstance(item, Assert) and isinstance(item.key, Did) and not packing.is_file(item.value):
             collections += 1
         if recipes > count_max or collections > count_max:
-            raise _too_large(f"{count_max + 1:,} files and other statements")
+            raise _too_large(f"{count_max + 1:,} files and other changes")
         if name_chars > CHANGESET_SEGMENTS_MAX * OPS_BYTES_MAX:
             raise _too_large(f"{name_chars >> 20} MiB")
         yield item

@@ -71,7 +71,7 @@ class WithoutEffect:
         causes = list(islice(unique_everseen(reasons, lambda reason: reason.fix or reason.text), CAUSES_MAX))
         lines = [f"{outcome}.", *("\n  ".join(cause.sentences()) for cause in causes)]
         if more := self.count - len(causes):
-            lines.append(f"and {counted(more, 'more statement')}; the attribute `reasons` has the first {REASONS_MAX}")
+            lines.append(f"and {counted(more, 'more change')}; the attribute `reasons` has the first {REASONS_MAX}")
         return "\n".join(lines)
 
 

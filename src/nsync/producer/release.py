@@ -97,7 +97,7 @@ def make(order: ReleaseOrder) -> Made:
             return _publish(client, order, order.release)
         except InvalidObject as error:
             raise NsyncError(
-                f"the policy package of {order.site.name} refuses a name of this release; choose another --profile"
+                f"the policy package of {order.site.name} refuses a name of this record; choose another --profile"
             ) from error
 
 

@@ -217,8 +217,8 @@ def _of_restrictions(description: Any, where: str, now_ms: int, quotes_values: b
         yield Doubt(
             Kind.RESTRICTED,
             stated,
-            f"{where} states an embargo or restricted access ({stated if quotes_values else key}); wait until the data"
-            " are open. If they are open already, correct that statement",
+            f"{where} declares an embargo or restricted access ({stated if quotes_values else key}); wait until the "
+            "data are open. If they are open already, correct that value",
         )
 
 

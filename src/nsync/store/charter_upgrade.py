@@ -21,7 +21,7 @@ def upgrade(connection: Connection, drop: Collection[str] = ()) -> None:
     losses = _losses(connection)
     dropped = set((named_values.read(connection, _DROPPED) or b"").decode().split())
     if unknown := sorted(set(drop) - losses.keys() - dropped):
-        raise ConfigError(f"--drop {unknown[0]}: the upgrade voids no such key or version; run it without --drop")
+        raise ConfigError(f"--drop {unknown[0]}: the upgrade invalidates no such key or version; run it without --drop")
     dropped.update(drop)
     if undecided := {name: text for name, text in losses.items() if name not in dropped}:
         names = " --drop ".join(losses)

@@ -135,8 +135,8 @@ class LagWatch:
             if patience.left_ms <= 0:
                 self._given_up[author] = patience.position
                 LOG.warning(
-                    "the log of %s is incomplete here, and the rest does not arrive or cannot be applied; what it has"
-                    " made PUBLIC so far is shown now",
+                    "the log of %s is incomplete here, and the rest does not arrive or cannot be applied; what it "
+                    "has made PUBLIC so far is given out now",
                     branches.charter.name_of(author),
                 )
 

@@ -317,7 +317,7 @@ class Transaction:
         committed."""
         published = list(self.publish_all(ops, author, sign, now_ms, catalogue))
         if len(published) != 1:
-            raise ValueError(f"these ops make {len(published)} changesets; publish from one to a million at once")
+            raise ValueError(f"these changes make {len(published)} changesets; publish from one to a million at once")
         return published[0]
 
     def publish_all(

@@ -53,8 +53,8 @@ def test_a_segment_that_continues_the_log_is_its_new_end() -> None:
         ({"first": 7}, NAME + "7-8: the log here has another segment at 7"),
         ({"first": 1}, NAME + "1-2: the log here has another segment at 1"),
         ({"prev": bytes(16)}, NAME + "8-9: it does not continue the segment that ends at 7 here"),
-        ({"stamp": Stamp(NOW_MS, 4)}, NAME + "8-9: its stamp .* is not after its predecessor's"),
-        ({"stamp": Stamp(NOW_MS - 1, 99)}, NAME + "8-9: its stamp .* is not after its predecessor's"),
+        ({"stamp": Stamp(NOW_MS, 4)}, NAME + "8-9: its timestamp .* is not after its predecessor's"),
+        ({"stamp": Stamp(NOW_MS - 1, 99)}, NAME + "8-9: its timestamp .* is not after its predecessor's"),
     ],
 )
 def test_what_does_not_continue_the_log_is_refused(changes: dict[str, Any], text: str) -> None:
@@ -124,8 +124,8 @@ def dep(author: bytes = CMS, seq: int = 5) -> Dep:
         (dep(ATLAS, 3), Stamp(1, 0), False, None),
         (dep(), None, False, "is not the end of a changeset that this instance has"),
         (dep(), Stamp(1, 0), True, "was already in its author's causal history"),
-        (dep(), Stamp(NOW_MS, 5), False, "is stamped .*, not before the segment's"),
-        (dep(), Stamp(NOW_MS + 1, 0), False, "is stamped .*, not before the segment's"),
+        (dep(), Stamp(NOW_MS, 5), False, "has the timestamp .*, not before the segment's"),
+        (dep(), Stamp(NOW_MS + 1, 0), False, "has the timestamp .*, not before the segment's"),
         (dep(), Stamp(NOW_MS, 4), False, None),
     ],
 )

@@ -167,7 +167,7 @@ REFUSED: dict[str, tuple[list[bytes], str]] = {
     ),
     "a stamp not after": (
         [FIRST.frame, after(FIRST, a_dataset("d2"), stamp=FIRST.header.stamp).frame],
-        f"cms: segment {CMS} 2-2: its stamp ",
+        f"cms: segment {CMS} 2-2: its timestamp ",
     ),
     "65 statements": (
         [sealed("cms", [raw_op(*(a_dataset(str(i)) for i in range(65)))]).frame],
@@ -300,7 +300,7 @@ def honest_hash() -> bytes:
 
 
 WRONG_DEPS = {
-    "stamped later": (Dep(AUTHOR["belle2"], 1, honest_hash()), {"stamp": Stamp(NOW_MS - 5000, 0)}, "is stamped"),
+    "stamped later": (Dep(AUTHOR["belle2"], 1, honest_hash()), {"stamp": Stamp(NOW_MS - 5000, 0)}, "has the timestamp"),
 }
 
 

@@ -48,7 +48,7 @@ def test_no_more_is_done_than_the_question_has_shown(sqlite_pair, case):
     if case == "detached":
         atlas.add_rule(*F2.names)
     done = delete(atlas, D, during_question=lambda: act(atlas))
-    assert (done.returncode, said in done.stderr.partition("the withdrawal stands")[2]) == (1, True)
+    assert (done.returncode, said in done.stderr.partition("the withdrawal is in effect")[2]) == (1, True)
     assert when_idle(atlas).stored == staying
 
 
@@ -126,7 +126,7 @@ def test_a_locked_rule_is_neither_promised_to_end_nor_ended(sqlite_pair, is_lock
     if is_locked_first:
         lock()
     done = delete(atlas, D, during_question=lock)
-    answer, question = json.loads(done.stdout)["deleted"], done.stderr.partition("the withdrawal stands")[0]
+    answer, question = json.loads(done.stdout)["deleted"], done.stderr.partition("the withdrawal is in effect")[0]
     assert (answer["rules"], "these rules keep" in question) == (([], True) if is_locked_first else ([rule_id], False))
     assert (done.returncode, answer["kept_by"], answer["replicas"], answer["undeletable"]) == (1, [rule_id], 0, [])
     assert when_idle(atlas).stored == {F1}

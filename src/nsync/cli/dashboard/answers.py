@@ -90,7 +90,7 @@ def did(query: Mapping[str, str]) -> dict[str, Any]:
     changes = [statement.line.text() for statement in log.statements]
     return {
         "title": "Who has its latest changes",
-        "opendata": _opendata(found.state_here) if found.shown else ("not shown", "unknown"),
+        "opendata": _opendata(found.state_here) if found.shown else ("not shared", "unknown"),
         "instances": texts.did_table(found)._asdict(),
         "here": "\n".join([texts.did_answer(found), *texts.did_lines(found)]),
         "statements": [*changes, "older changes are left out"] if log.cut else changes,

@@ -48,7 +48,9 @@ class Anchor(NamedTuple):
             declined = frozenset(map(bytes.fromhex, value["declined"]))
             return cls(bytes.fromhex(value["version"]), str(value["organisation"]), int(value["chosen_ms"]), declined)
         except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
-            raise ConfigError(f"it holds no anchor ({type(error).__name__}: {error})") from error
+            raise ConfigError(
+                f"it does not say which charter the node has accepted ({type(error).__name__}: {error})"
+            ) from error
 
 
 class CharterLines(NamedTuple):

@@ -195,8 +195,8 @@ def require_room(known: KnownDocuments, version: Document) -> Room:
         )
     if not version.signatures and _has_proposed_most(known, home):
         raise ConfigError(
-            f"{home} has signed {WAITING_MAX} redactions and cancellations without a vote. First let the members run"
-            f" 'nsync approve {home}'. If the order that waits is wrong, cancel it before: nsync did redact --cancel"
+            f"{home} has signed {WAITING_MAX} redactions and cancellations without a vote. First let the members run "
+            f"'nsync approve {home}'. If the request that waits is wrong, cancel it before: nsync did redact --cancel"
         )
     return room
 

@@ -111,7 +111,7 @@ class Rulings:
             return Ruling(VOID, "no manifest names its author")
         owner = owner_of(key)
         if owner is not None and owner != instance.name:
-            return Ruling(VOID, f"only {owner} makes statements about its RSEs")
+            return Ruling(VOID, f"only {owner} can publish changes of its RSEs")
         scope = scope_of(key)
         if scope is None:
             return Ruling(EFFECTIVE, "it is about an RSE of its own instance")
@@ -273,7 +273,7 @@ class Rulings:
         refused = f"{home.name} has not granted {instance.name} the verb {' or '.join(verbs)} in scope {scope}"
         for given in self._grants(instance, key, scope, home, verbs):
             if not self.past.saw(slot.dot, given.dot):
-                refused = f"{instance.name} had not seen the grant {given.name} of {home.name} when it stated this"
+                refused = f"{instance.name} had not seen the grant {given.name} of {home.name} when it published this"
                 continue
             unseen = [revocation for revocation in given.revocations if not self.past.saw(revocation, slot.dot)]
             if not unseen:

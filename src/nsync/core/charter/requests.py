@@ -221,7 +221,7 @@ def check_version(known: KnownDocuments, charter: Document) -> None:
     before, entries = charter_body(current), entries_of(charter)
     check_succession(before, after)
     if charter.order is not None and charter.body[FIELD] != current.body.get(FIELD):
-        raise ConfigError("it also orders a redaction, which needs a version of its own")
+        raise ConfigError("it also requests a redaction, which needs a version of its own")
     changed = {difference.organisation for difference in differences.between(current, charter)}
     for member in after.organisations:
         if member.name not in changed:

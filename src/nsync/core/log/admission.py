@@ -55,7 +55,7 @@ def admit(segment: Segment, tip: Tip) -> Tip:
     if header.prev != tip.hash:
         raise RejectedSegment(f"{segment}: it does not continue the segment that ends at {tip.seq} here")
     if header.stamp <= tip.stamp:
-        raise RejectedSegment(f"{segment}: its stamp {header.stamp} is not after its predecessor's {tip.stamp}")
+        raise RejectedSegment(f"{segment}: its timestamp {header.stamp} is not after its predecessor's {tip.stamp}")
     if tip.open_segments + 1 > CHANGESET_SEGMENTS_MAX:
         raise RejectedSegment(f"{segment}: the changeset has more than {CHANGESET_SEGMENTS_MAX} segments")
     return Tip(header.last, segment.hash, header.stamp, 0 if header.commit else tip.open_segments + 1)
@@ -80,4 +80,4 @@ def check_deps(header: Header, stamps: Mapping[Dep, Optional[Stamp]], seen: Call
         if seen(dep):
             raise RejectedSegment(f"{where} was already in its author's causal history")
         if stamp >= header.stamp:
-            raise RejectedSegment(f"{where} is stamped {stamp}, not before the segment's {header.stamp}")
+            raise RejectedSegment(f"{where} has the timestamp {stamp}, not before the segment's {header.stamp}")

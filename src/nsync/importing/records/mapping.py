@@ -41,7 +41,7 @@ RULES = {
     "no-checksum": "have neither adler32 nor md5, so they cannot be verified",
     "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
-    "unusable-name": "are named after their URL, since their stated name is not a path, or is that of another file",
+    "unusable-name": "are named after their URL, since their given name is not a path, or is that of another file",
     "respelt": "have an address that is listed with other slashes, or with %3B for ';'",
     "no-files": "have no files, and are empty datasets",
     "index-files": "have index files, and the files that these list are not imported",

@@ -127,8 +127,8 @@ class RseWriter:
             stated = self._stated_protocols(rse.id)
             if stated is not None and (changes := list(protocols.differences(stated, by_server(imported[name])))):
                 yield (
-                    f"the protocols of the RSE {name} differ here from what the import states, and are left as they"
-                    f" are: {'; '.join(changes)}"
+                    f"the protocols of the RSE {name} differ here from those at the source, and are left as they are: "
+                    f"{'; '.join(changes)}"
                 )
         yield from (overlap.text for overlap in prefixes.overlaps(imported))
 

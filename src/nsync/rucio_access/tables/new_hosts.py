@@ -33,7 +33,7 @@ def end_vouching_at_new_host(session: Session, rse_id: str, protocols: Iterable[
     if new_hosts := hosts_of(protocols) - hosts_of(map(protocol_of, present)):
         late.rse.del_rse_attribute(rse_id, VOUCHED, session=session)
         LOG.warning(
-            "the RSE %s has the new host %s, so its attribute %s is deleted; set it again if you vouch for that host",
+            "the RSE %s has the new host %s, so its attribute %s is deleted; set it again if you trust that host",
             session.scalar(select(models.RSE.rse).where(models.RSE.id == rse_id)),
             " and ".join(sorted(new_hosts)),
             VOUCHED,

@@ -79,9 +79,9 @@ ADVICE = {
         HOME, "its home has changes that it has not published",
         "at {home}, '{diff}' lists the unpublished changes, and 'nsync bridge audit' publishes them"),
     codes.SHORT: CauseAdvice(
-        HOME, "a record has fewer files than its document states",
-        "{home} attaches the missing files. If the document states the wrong numbers, {home} corrects its field"
-        " 'distribution'"),
+        HOME, "a record has fewer files than its document says",
+        "{home} attaches the missing files. If the document has the wrong numbers, {home} corrects its"
+        " field 'distribution'"),
     codes.UNREADABLE: CauseAdvice(
         HOME, "a file has no readable replica",
         "{home}, or another member that has the file, puts a replica at a shared RSE. If the file is in an archive,"

@@ -143,8 +143,8 @@ def _advice_under_embargo(tx: RucioTransaction, did: Did, root: Did) -> Advice:
     if names_of(root) not in embargoes.with_holders(tx.session, list(stating)):
         return Advice()
     return Advice(
-        f"do not copy it, since it or a draft that holds it states an embargo or restricted access; take these data out"
-        f" of {root} until they are open"
+        "do not copy it, since it or a draft that contains it declares an embargo or restricted access; take these "
+        f"data out of {root} until they are open"
     )
 
 

@@ -570,7 +570,7 @@ def _parked_wait(fact: Fact, batch: str, kind: BatchKind, reason: Reason, is_cau
     if kind is BatchKind.LEFTOVER:
         cause, advice = Cause.LEFTOVER, "nothing; the row goes when nothing here needs it any more"
     elif not is_cause:
-        cause, advice = Cause.BEHIND_PARKED, "nothing; it is written with the fact that it waits for"
+        cause, advice = Cause.BEHIND_PARKED, "nothing; it is written with the row that it waits for"
     elif kind is BatchKind.HIDDEN:
         cause, command = Cause.HIDDEN, f"nsync did unhide {quote(str(fact))}"
         advice = f"nothing, unless you want it back: {command}"
@@ -596,5 +596,5 @@ def _withheld_wait(row: Withheld) -> Wait:
 
 def _cannot_tell(cause: Cause, state: str, command: str) -> Wait:
     """Returns the wait which says that too many facts are in `state` to search them."""
-    reason = f"over {SEARCHED_MAX:,} facts are {state} here, which is too many to tell whether its content is concerned"
+    reason = f"over {SEARCHED_MAX:,} rows are {state} here, which is too many to tell whether its content is concerned"
     return Wait(cause, reason, "raise --limit above the size of its content, or read the whole list", command)

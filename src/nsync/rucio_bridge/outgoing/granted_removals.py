@@ -83,7 +83,7 @@ def as_still_public(key: Key) -> Withheld:
 
 def as_of_others(link: Key) -> Withheld:
     """Returns the row that lists an own link which another instance has stated too."""
-    reason = "it has gone here, and all members still show it, since another one has stated it too"
+    reason = "it has gone here, but stays at all other members, since another member has published it too"
     return withheld_for(link, withheld.STATED_BY_OTHERS, reason)
 
 

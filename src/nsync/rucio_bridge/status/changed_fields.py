@@ -187,7 +187,7 @@ class ChangedFields:
                 not_written.append(str(did))
         if not_written:
             LOG.warning(
-                "values that others have stated for %s are not written here, since these fields are private",
+                "values that others have published for %s are not written here, since these fields are private",
                 some_of(not_written),
             )
 

@@ -521,7 +521,7 @@ def accept(session: Session, name: str) -> tuple[Batch, int]:
     query = select(*BATCH_COLUMNS, func.count().label("facts")).where(_PARKED.batch == name)
     row = session.execute(query.group_by(*BATCH_COLUMNS)).first()
     if row is None:
-        raise ConfigError(f"nothing is parked as {name!r}; 'nsync conflict list' lists the parked batches")
+        raise ConfigError(f"nothing is parked as {name!r}; 'nsync conflict list' lists the parked changesets")
     batch = Batch.in_row(row)
     # Older releases parked a twin's changeset as a whole, so programs may still accept it.
     of_twins = select(_PARKED.key).where(_PARKED.batch == name, _IS_TWIN).limit(1)

@@ -21,4 +21,4 @@ def index_withdrawn_bytes(tx: RucioTransaction) -> None:
 def look_for_slips(tx: RucioTransaction) -> None:
     """Lets an audit look for slips among the stored patterns of private fields (R7.28)."""
     if tx.private.patterns:
-        audit.request(tx.connection, "[nsync] private_metadata is checked for slips")
+        audit.request(tx.connection, "[nsync] private_metadata is checked for typos")

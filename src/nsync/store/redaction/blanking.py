@@ -86,7 +86,7 @@ def carry_out(catalogue: Catalogue) -> None:
             catalogue.branches.forget()
             continue
         if body_hash(segment.ops) != redaction.body:
-            LOG.error("%s is not redacted: the order in the charter does not fit its ops", segment)
+            LOG.error("%s is not redacted: the redaction request in the charter does not fit its log entries", segment)
             failed.add(redaction.id)
             continue
         if values := _values_in(catalogue, redaction, row):

@@ -142,15 +142,17 @@ def check(catalogue: Catalogue, order: Order) -> list[OldValue]:
         if not all(map(redaction.includes, earlier)):
             raise _refusal(f"another redaction of {name} came first. {order.home} runs 'nsync did redact' again")
         if body_hash(blanks.blanked(ops, row.first, redaction.masks)) != redaction.body:
-            raise _refusal(f"it vouches for other ops of {name} than those here without their values")
+            raise _refusal(
+                f"it would change the log of {name} in more than the old values, by the copy of that log here"
+            )
         approved = {at for before in earlier for at in statements_in(catalogue, before, row)}
         named.update(set(statements_in(catalogue, redaction, row)) - approved)
 
     values = values_in(catalogue, [order])
     if wrong := sorted(named.difference(value.at for value in values), key=lambda at: at.position):
         raise _refusal(
-            f"by the logs here, its statement about {typed_key(wrong[0].key)} is no old value of {order.home}. If the"
-            " correction has not arrived yet, let the node catch up, and try again"
+            f"by the logs here, its change of {typed_key(wrong[0].key)} is no old value of {order.home}. If the "
+            "correction has not arrived yet, let the node catch up, and try again"
         )
     return values
 

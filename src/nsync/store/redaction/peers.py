@@ -24,7 +24,7 @@ class RedactionState(NamedTuple):
 def states(catalogue: Catalogue, me: str) -> dict[str, RedactionState]:
     """Returns for each instance whether it has carried out all redactions of the charter."""
     expected = redactions_in(catalogue.charter).digest.hex()
-    closed = RedactionState(CANNOT_TELL, "it has left or is retired, and gets no orders")
+    closed = RedactionState(CANNOT_TELL, "it has left or is retired, and gets no redaction requests")
     found = {instance.name: closed for instance in catalogue.charter.instances}
     for peer in peer_table.of_members(catalogue.connection, catalogue.charter, me):
         found[peer.name] = _state_of(peer, expected)

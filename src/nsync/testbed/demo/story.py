@@ -146,7 +146,7 @@ class _Demonstration:
         self._introduce()
 
         self._begin("Generated data")
-        self._say(f"each instance publishes a release of {self._file_count} files, named as its experiment does")
+        self._say(f"each instance publishes a record of {self._file_count} files, named as its experiment does")
         for ready in [self._producer.submit(prepare, producer_site(i), profile_of(i.name)) for i in self._instances]:
             ready.result()
         first = self._publish(1, [list(self._instances)])
@@ -182,7 +182,7 @@ class _Demonstration:
         self._begin("Taking data back")
         self._withdraw(first[0])
         agree(self._engines, first[1:] + second)
-        self._say(f"{home.name} keeps it for its own users; all other releases are still complete everywhere")
+        self._say(f"{home.name} keeps it for its own users; all other records are still complete everywhere")
         return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events, *recovery)
 
     def _begin(self, chapter: str) -> None:
@@ -236,7 +236,7 @@ class _Demonstration:
         """Cuts one instance off, changes both sides, and checks that no change crosses the cut."""
         home, lone = self._instances[0], self._instances[1]
         control.cut(self._layout, [lone.name])
-        self._say(f"{lone.name} is cut off; everybody publishes, and {home.name} suspends its first release")
+        self._say(f"{lone.name} is cut off; everybody publishes, and {home.name} suspends its first record")
         rest = [i for i in self._instances if i is not lone]
         stock.suspend(home, first[0])
         second = self._publish(2, [rest, [lone]])
@@ -246,7 +246,7 @@ class _Demonstration:
                     raise DemoFailed(f"{release.did} crossed the cut network to {instance.name}")
         if not self._files(lone, first[0], PUBLIC):
             raise DemoFailed(f"the suspension of {first[0].did} crossed the cut network to {lone.name}")
-        self._say(f"{lone.name} has seen none of it, and nobody has seen its release")
+        self._say(f"{lone.name} has seen none of it, and nobody has seen its record")
         return second
 
     def _heal(self, first: list[Release], second: list[Release]) -> float:

@@ -26,7 +26,7 @@ from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, not_shared
 
 _UNTOLD = Doubt(
-    Kind.RESTRICTED, "", "the stored description states an embargo or restricted access; its curator can correct it"
+    Kind.RESTRICTED, "", "the stored description declares an embargo or restricted access; its curator can correct it"
 )
 """Stands for what a guest may not read: the document of a draft, or a private field (R7.2)."""
 _NO_COPY = "take it out, or if anybody may have it, ask a user of this Rucio to upload it with --include"
@@ -78,7 +78,7 @@ def embargoes_over(session: Session, dids: Collection[DidName], judged_apart: Co
         did = DidName(*names)
         if did not in judged_apart:
             what = did if did in not_public else f"the draft {did}, which holds some of these data,"
-            cause = f"{what} states an embargo or restricted access ({stated.key})"
+            cause = f"{what} declares an embargo or restricted access ({stated.key})"
             found.append(Doubt(Kind.RESTRICTED, str(did), f"{cause}; wait until they are open, or correct it"))
     return [_UNTOLD] if found and is_guest() else found
 

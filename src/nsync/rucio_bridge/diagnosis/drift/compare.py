@@ -155,7 +155,7 @@ class Difference(NamedTuple):
         if self.standing == LEFTOVER:
             return self.why
         if self.standing == OUTRULED:
-            return "'nsync explain' says what it waits for, or which statement is preferred"
+            return "'nsync explain' says what it waits for, or which change is preferred"
         if self.is_local_suspension:
             return "it was suspended here, which no repair undoes; only 'rucio opendata did update --state public' does"
         if self.standing == DRIFT:

@@ -304,7 +304,7 @@ class Repair:
         self.left.update(
             (fact, reasons.get(fact, "its row cannot be made to match the catalogue")) for fact in facts - right
         )
-        LOG.info("%d facts that drifted match the catalogue again; %d are left", len(right), len(self.left))
+        LOG.info("%d rows that drifted match the catalogue again; %d are left", len(right), len(self.left))
         return right
 
     # ---- leaves
