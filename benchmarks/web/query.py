@@ -92,7 +92,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
     from sqlalchemy.exc import OperationalError
 
     from nsync.rucio_access.filters.sql import parse
-    from nsync.web.guests import accounts
+    from nsync.web.auth import accounts
     from nsync.web.query.shared_dids import DidSearch, page
 
     def ms(ask: Callable[[Any], object], rounds: int = ROUNDS) -> float:

@@ -21,7 +21,7 @@ from nsync.rucio_access.filters.parse import parse
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.records.rows import document_keys
-from nsync.web.guests.accounts import reading
+from nsync.web.auth.accounts import reading
 from tests.support.plugins.repetitions import times
 from tests.support.web.described_server import FAR, FOREIGN, OPEN, VARIED, Described, described, set_metadata
 

@@ -17,7 +17,7 @@ from rucio.db.sqla.constants import AccountType
 from nsync.client import NsyncClient
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
 from nsync.instance.server_limits import ServerLimits
-from nsync.web.guests import accounts, tokens
+from nsync.web.auth import accounts, tokens
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import ThreadShares
 from nsync.web.query import views

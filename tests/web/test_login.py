@@ -20,7 +20,7 @@ from rucio.db.sqla.constants import AccountType, DatabaseOperationType, Identity
 from rucio.db.sqla.session import db_session
 
 from nsync.errors import NotAuthorised
-from nsync.web.guests import tokens
+from nsync.web.auth import tokens
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import CHARTER
 from tests.support.programs import identity_provider

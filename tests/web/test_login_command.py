@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from nsync.cli import login
 from nsync.client.reader.errors import ServerTooOld
-from nsync.web.guests import tokens
+from nsync.web.auth import tokens
 from tests.support.web.storage_site import SESSION, running
 
 

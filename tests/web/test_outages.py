@@ -15,7 +15,7 @@ from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_access.host.engine import server_engine
-from nsync.web.guests import accounts
+from nsync.web.auth import accounts
 from nsync.web.malformed import NOT_NOW
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance

@@ -18,7 +18,8 @@ from rucio.core.permission import PermissionResult, has_permission
 from rucio.db.sqla.constants import AccountType
 
 from nsync.core.namespace.ops import Grant, encode_grant
-from nsync.web.guests.permission import ATTRIBUTE, Guarded
+from nsync.web.granted_scopes import ATTRIBUTE
+from nsync.web.guests.permission import Guarded
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.web.guest_server import application, ask, guest_token, serving
 

@@ -10,7 +10,7 @@ from rucio.core.rse import add_rse_attribute, get_rse_id
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
-from nsync.web.guests import totals
+from nsync.web.auth import totals
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import causes, set_meta
 from tests.support.web.guest_server import ask, guest_token, serving

@@ -25,7 +25,7 @@ from rucio.core.rse import add_rse_attribute, get_rse_id
 
 from nsync.cli.login import log_in
 from nsync.client.download import account as account_sources
-from nsync.web.guests import accounts, tokens
+from nsync.web.auth import accounts, tokens
 from nsync.web.guests import login as web_login
 from tests.support.databases.instances import ROOT
 from tests.support.fixed_keys import CHARTER

@@ -14,7 +14,7 @@ from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.instance.dialogue import Dialogue
 from nsync.records.citation import Citation
 from nsync.store.records import index
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.query.open_data import OpenData
 from tests.support import cli
 from tests.support.bridge.curating import set_open_data

@@ -36,7 +36,7 @@ from nsync.curation import did_report, provenance, withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 from nsync.records.true_names import TrueNames
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload
 from nsync.web.uploads.rows import UploadRows

@@ -58,7 +58,7 @@ def looks_like_jwt(token: str) -> bool:
 
 def is_for_storage(token: str) -> bool:
     """Tells whether a token is a JWT of an identity provider. One that nsync has signed for a guest
-    is not (web.guests.tokens)."""
+    is not (web.auth.tokens)."""
     if not looks_like_jwt(token):
         return False
     try:

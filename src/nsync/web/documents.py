@@ -24,7 +24,7 @@ from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.host.opendata_tables import OpenData, OpenDataDocument
 from nsync.rucio_access.tables.metadata import supports_json
 from nsync.web import rucio_calls
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads import versions
 
 

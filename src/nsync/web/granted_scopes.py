@@ -46,8 +46,10 @@ from nsync.rucio_access.tables.visibility import common_scope_of, is_parked, is_
 from nsync.store import schema
 from nsync.store.transaction import Transaction
 from nsync.web import rucio_calls
-from nsync.web.guests.permission import ATTRIBUTE, uses_grants
-from nsync.web.guests.rights import DidName, conditions_for
+from nsync.web.auth.rights import DidName, conditions_for
+
+ATTRIBUTE = "nsync"
+"""Marks own accounts that can use the grants of other organisations, if it is True."""
 
 OWN_SCOPE_S = 60
 """How long a process remembers that a scope is the site's own. Meanwhile a request there
@@ -109,6 +111,15 @@ class Writer:
     def _uses_grants(self) -> bool:
         is_admin = has_account_attribute(self.account, "admin", session=self.session)
         return bool(is_admin) or uses_grants(self.session, self.account)
+
+
+def uses_grants(session: Session, issuer: InternalAccount) -> bool:
+    """Tells whether an own account has ATTRIBUTE."""
+    attribute = models.AccountAttrAssociation
+    value = session.execute(
+        select(attribute.value).where(attribute.account == issuer, attribute.key == ATTRIBUTE)
+    ).scalar()
+    return str(value).lower() in ("true", "1")
 
 
 def _is_granted(session: Session, scope: str) -> bool:

@@ -10,7 +10,7 @@ from rucio.common.exception import InvalidObject
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access import listing_cache
 from nsync.web import did_paths
-from nsync.web.guests.accounts import reading
+from nsync.web.auth.accounts import reading
 
 LOG = logging.getLogger(__name__)
 

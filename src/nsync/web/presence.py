@@ -10,7 +10,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.instance import rucio_server
 from nsync.store import migrations
-from nsync.web.guests import accounts
+from nsync.web.auth import accounts
 
 LOG = logging.getLogger(__name__)
 

@@ -14,6 +14,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from nsync.web import (
     did_paths,
     documents,
+    error_responses,
     granted_scopes,
     listing_cache,
     malformed,
@@ -80,8 +81,8 @@ def blueprint() -> Blueprint:
     made.after_app_request(Presence().after_request)
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)
-    made.register_error_handler(SQLAlchemyError, request_filter.failure)
-    made.register_error_handler(DatabaseException, request_filter.failure)
+    made.register_error_handler(SQLAlchemyError, error_responses.failure)
+    made.register_error_handler(DatabaseException, error_responses.failure)
     made.register_blueprint(public.blueprint())
     made.add_url_rule("/instances", view_func=views.answered(login.instances))
     made.add_url_rule(f"/at/<instance>/<account>/auth/<any({', '.join(METHODS)}):method>", view_func=login.log_in)

@@ -21,7 +21,7 @@ from rucio.core.rse import get_rse_attribute, get_rse_protocols
 from rucio.gateway import replica
 
 from nsync.web import rucio_calls
-from nsync.web.guests.accounts import reading
+from nsync.web.auth.accounts import reading
 from nsync.web.storage_credentials import is_vouched_for
 
 ANONYMOUS = "~anonymous"

@@ -17,7 +17,7 @@ from nsync.rucio_access.host import release
 from nsync.rucio_access.host.vouching import VOUCHED
 from nsync.rucio_access.tables import own_instance
 from nsync.web import rucio_calls
-from nsync.web.guests.accounts import reading
+from nsync.web.auth.accounts import reading
 
 
 def guard() -> None:

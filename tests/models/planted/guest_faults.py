@@ -15,14 +15,15 @@ from nsync.core.charter.permissions import RecordedGrant
 from nsync.rucio_access.tables import visibility
 from nsync.rucio_access.tables.visibility import Visibility
 from nsync.web import did_paths as names
-from nsync.web.guests import response_filter, routes, storage_requests, tokens, writes
-from nsync.web.guests.rights import Rights
+from nsync.web.auth import tokens
+from nsync.web.auth.rights import Rights
+from nsync.web.guests import response_filter, routes, storage_requests, writes
 from nsync.web.limits import turns
 from nsync.web.query import replies
 from nsync.web.uploads import registration
 from tests.models.planted.faults import Fault, function, method, wrapped
 
-REQUESTS, TOKENS = "web.test_requests", "web.guests.test_tokens"
+REQUESTS, TOKENS = "web.test_requests", "web.auth.test_tokens"
 READS = f"{REQUESTS}::test_no_answer_tells_anything_private"
 QUERY = "web.test_query::test_the_answer_is_the_obvious_one"
 PAGES = "web.query.test_replies::test_pages_become_the_sorted_union"

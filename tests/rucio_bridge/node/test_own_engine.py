@@ -14,7 +14,7 @@ from sqlalchemy.exc import OperationalError
 
 from nsync.rucio_access.host import engine as host
 from nsync.rucio_access.host import process
-from nsync.web.guests import accounts
+from nsync.web.auth import accounts
 from tests.support.programs.postgres import SCHEMA
 
 pytestmark = pytest.mark.postgres

@@ -26,7 +26,7 @@ from nsync.store import documents, token_key
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import writing
 from nsync.store.token_key import LIFETIME_S, TokenKey
-from nsync.web.guests import tokens
+from nsync.web.auth import tokens
 from nsync.web.limits import turns
 from nsync.web.limits.shares import ThreadShares
 from tests.support.databases.instances import Instance

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.query import replies
 from nsync.web.query.replies import Line, Reply, check_page, did_in, read_lines
 

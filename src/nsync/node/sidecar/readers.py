@@ -24,7 +24,7 @@ from nsync.errors import ConfigError
 from nsync.instance import server_limits
 from nsync.instance.config import READERS_LISTEN, ReadersPort
 from nsync.transport.http.listener import Listener
-from nsync.web.guests.request_filter import refusal
+from nsync.web.error_responses import refusal
 from nsync.web.limits import turns
 from nsync.web.public import routes
 

@@ -12,7 +12,7 @@
               to reopened open data, until the next close.
 
 `POLICIES` has all else that differs between those who ask. What becomes shared is another question,
-which `drain.sharing` answers. What a grant shows to a guest in addition is in `web.guests.rights`.
+which `drain.sharing` answers. What a grant shows to a guest in addition is in `web.auth.rights`.
 
 Each SQL condition is a look-up for one row. For EXISTS, or through the view `nsync_shared`,
 PostgreSQL may read all DIDs. With another collation than theirs, it does not use the indexes.

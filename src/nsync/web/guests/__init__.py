@@ -1,1 +1,1 @@
-"""Lets users of other instances log in, and decides what they may request and see (R9.1, R9.2)."""
+"""Lets users of other instances log in, and checks their requests and the answers (R9.1, R9.2)."""

@@ -23,8 +23,8 @@ from rucio.db.sqla.constants import DIDType, ReplicaState
 from sqlalchemy import select
 
 from nsync.store.sql.queries import chunks
+from nsync.web.auth.rights import Call, DidName, NotSeen, Rights, conditions_for, dids_in, is_on
 from nsync.web.guests.response_filter import LINES
-from nsync.web.guests.rights import Call, DidName, NotSeen, Rights, conditions_for, dids_in, is_on
 
 SAMPLE_FILES_MAX = 1000
 """How many random files a guest can ask for. Rucio takes no more names in one request."""

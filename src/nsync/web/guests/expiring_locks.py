@@ -20,10 +20,9 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.rucio_access.tables import bystanders, lifetimes
 from nsync.rucio_access.tables.lookup import look_up, names_of
+from nsync.web.auth.rights import Call, DidName, any_is_published, with_ancestors
 from nsync.web.guests.quota import COMMENT
-from nsync.web.guests.record_uploads import any_is_published
-from nsync.web.guests.rights import Call, DidName
-from nsync.web.guests.taking_back import others_rely_on, with_ancestors, without_lasting_copy
+from nsync.web.guests.taking_back import others_rely_on, without_lasting_copy
 
 
 def check_rule(call: Call, rule: Mapping[str, Any], dids: Collection[DidName], did_expires: bool = False) -> None:

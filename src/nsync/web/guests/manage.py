@@ -10,7 +10,7 @@ from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host.engine import get_engine
 from nsync.store.sql.transactions import reading, writing
-from nsync.web.guests import accounts
+from nsync.web.auth import accounts
 
 
 class KnownGuest(NamedTuple):

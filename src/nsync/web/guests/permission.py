@@ -22,8 +22,6 @@ from rucio.common.exception import DatabaseException
 from rucio.common.types import InternalAccount
 from rucio.core import permission
 from rucio.core.permission import PermissionResult
-from rucio.db.sqla import models
-from sqlalchemy import select
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
@@ -31,13 +29,11 @@ from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store.transaction import Transaction
-from nsync.web.guests import accounts as guests
+from nsync.web.auth import accounts as guests
+from nsync.web.granted_scopes import uses_grants
 from nsync.web.guests import request_filter
 
 LOG = logging.getLogger(__name__)
-
-ATTRIBUTE = "nsync"
-"""Marks own accounts that can use the grants of other organisations, if it is True."""
 
 VERBS = {
     "add_did": "create",
@@ -122,15 +118,6 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
     except Exception:
         LOG.exception("grants cannot be read, so the site's own answer is used")
         return False
-
-
-def uses_grants(session: Session, issuer: InternalAccount) -> bool:
-    """Tells whether an own account has ATTRIBUTE."""
-    attribute = models.AccountAttrAssociation
-    value = session.execute(
-        select(attribute.value).where(attribute.account == issuer, attribute.key == ATTRIBUTE)
-    ).scalar()
-    return str(value).lower() in ("true", "1")
 
 
 def _acts_for_others(issuer: InternalAccount, kwargs: Mapping[str, Any]) -> bool:

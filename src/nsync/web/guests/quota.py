@@ -23,9 +23,7 @@ from sqlalchemy import ColumnElement, exists, func, select
 from sqlalchemy.orm import aliased
 
 from nsync.rucio_access.host import release
-from nsync.web.guests.record_uploads import any_is_published
-from nsync.web.guests.rights import Call, DidName, conditions_for, dids_in, objects_in
-from nsync.web.guests.taking_back import with_ancestors
+from nsync.web.auth.rights import Call, DidName, any_is_published, conditions_for, dids_in, objects_in, with_ancestors
 from nsync.web.uploads.rows import RULE
 
 COMMENT = "nsync: counts the upload of a guest against her quota"

@@ -17,9 +17,9 @@ from more_itertools import chunked
 
 from nsync.rucio_access.tables.metadata import DIDS, SHARED_COLUMNS
 from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS
+from nsync.web.auth.accounts import Guest, reading
+from nsync.web.auth.rights import DidName, Rights
 from nsync.web.did_paths import did_in
-from nsync.web.guests.accounts import Guest, reading
-from nsync.web.guests.rights import DidName, Rights
 from nsync.web.hidden_values import HiddenValues
 
 LINES = 500

@@ -16,8 +16,8 @@ from werkzeug.datastructures import ImmutableMultiDict
 
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
+from nsync.web.auth.rights import Call, DidName, NotSeen, dids_in, is_on, refuse_if_any
 from nsync.web.guests import content
-from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in, is_on, refuse_if_any
 from nsync.web.guests.writes import is_stock_upload
 
 

@@ -25,7 +25,7 @@ from nsync.records.true_names import as_keys
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.visibility import Audience, is_parked
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.inner import ask_rucio
 from nsync.web.public import access, instances, records
 from nsync.web.public.files import page as page_of_files

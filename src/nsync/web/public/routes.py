@@ -20,9 +20,9 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.web.guests import accounts
-from nsync.web.guests.accounts import Guest
-from nsync.web.guests.rights import DidName, Rights
+from nsync.web.auth import accounts
+from nsync.web.auth.accounts import Guest
+from nsync.web.auth.rights import DidName, Rights
 from nsync.web.public import access, files, instances, lookup, pages, records, small_records, totals
 from nsync.web.public.hits import mark_incomplete
 from nsync.web.public.view import PublicView

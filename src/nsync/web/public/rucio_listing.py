@@ -38,8 +38,8 @@ from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
 from nsync.web import did_paths, malformed
-from nsync.web.guests import accounts
-from nsync.web.guests.request_filter import refusal
+from nsync.web.auth import accounts
+from nsync.web.error_responses import refusal
 from nsync.web.hidden_values import HiddenValues
 from nsync.web.public.holdings import not_public
 from nsync.web.public.view import QUERY_S_MAX

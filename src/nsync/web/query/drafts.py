@@ -33,7 +33,7 @@ from nsync.rucio_access.tables.opendata import DOCUMENTS_MAX
 from nsync.rucio_access.tables.private_values import parsed_document
 from nsync.rucio_access.tables.rows import Rows
 from nsync.store.sql.queries import chunks
-from nsync.web.guests.rights import DidName, Rights, conditions_for
+from nsync.web.auth.rights import DidName, Rights, conditions_for
 from nsync.web.hidden_values import HiddenValues
 from nsync.web.query.replies import Line, did_in
 

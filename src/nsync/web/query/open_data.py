@@ -31,7 +31,7 @@ from nsync.store.parked_codes import ReasonCode
 from nsync.store.records import rows, versions
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.hidden_values import HiddenValues
 from nsync.web.query.replies import Line, did_in
 

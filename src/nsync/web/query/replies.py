@@ -10,7 +10,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 
 Line = dict[str, Any]
 """What Rucio says about a DID. `instances` has the names of those who say so."""

@@ -16,7 +16,7 @@ from sqlalchemy import select
 from nsync.rucio_access.filters import sql
 from nsync.rucio_access.tables.metadata import DIDS, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.web.guests.rights import DidName, Rights, is_on
+from nsync.web.auth.rights import DidName, Rights, is_on
 from nsync.web.hidden_values import HiddenValues, filtered_keys
 from nsync.web.query.replies import Line
 from nsync.web.query.shared_dids import DIDS_MAX, DidSearch, page

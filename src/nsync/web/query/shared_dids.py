@@ -20,9 +20,9 @@ from nsync.rucio_access.filters.sql import TYPES, Groups, where
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches_later, parameters, prefix_range
-from nsync.web.guests import totals
-from nsync.web.guests.accounts import QUERY_S_MAX
-from nsync.web.guests.rights import DidName, Rights
+from nsync.web.auth import totals
+from nsync.web.auth.accounts import QUERY_S_MAX
+from nsync.web.auth.rights import DidName, Rights
 from nsync.web.query.replies import Line
 
 DIDS_MAX = 1000

@@ -26,10 +26,10 @@ from sqlalchemy import Select, func, select
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import common_scope_of, is_shared
+from nsync.store.sql.queries import CHUNK
+from nsync.web.auth.accounts import Guest, reading
+from nsync.web.auth.rights import Call, DidName, NotSeen, Rights
 from nsync.web.did_paths import did_in
-from nsync.web.guests.accounts import Guest, reading
-from nsync.web.guests.response_filter import LINES
-from nsync.web.guests.rights import Call, DidName, NotSeen, Rights
 from nsync.web.query.drafts import Drafts
 from nsync.web.query.open_data import OpenData
 
@@ -44,7 +44,7 @@ def list_records(call: Call) -> None:
 
     def dids() -> Iterator[dict[str, Any]]:
         with reading() as own:
-            yield from (dict(row._mapping) for row in own.execute(page.execution_options(yield_per=LINES)))
+            yield from (dict(row._mapping) for row in own.execute(page.execution_options(yield_per=CHUNK)))
 
     call.answer = _streamed({"total": total, "offset": offset}, "dids", dids())
 
@@ -107,7 +107,7 @@ def _files(guest: Guest, did: DidName, expression: Optional[str]) -> Iterator[di
     """Yields the files that the guest may see, with their addresses on disks of `expression`."""
     with reading() as session:
         rights, all_files = Rights(session, guest), list_files(InternalScope(did.scope), did.name, session=session)
-        for part in chunked(all_files, LINES):
+        for part in chunked(all_files, CHUNK):
             files = {DidName(file["scope"].external, file["name"]): file for file in part}
             seen = sorted(rights.seen(files))
             uris = _addresses(seen, expression) if seen and expression else {}

@@ -18,7 +18,7 @@ from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, refusal
 from nsync.rucio_access.tables import embargoes, lifetimes
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads import shared_storage, withdrawn
 from nsync.web.uploads.federation import public_among
 from nsync.web.uploads.missing import Missing

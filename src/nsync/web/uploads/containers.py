@@ -21,7 +21,7 @@ from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience, Visibility
 from nsync.store.sql.bound_rows import rows_of, same
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads import review
 from nsync.web.uploads.federation import common, public_among
 

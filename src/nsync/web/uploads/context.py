@@ -16,7 +16,7 @@ from nsync.rucio_access.tables import own_instance, private_values, scope_names
 from nsync.store import documents
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.transaction import Transaction
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 
 
 class Context:

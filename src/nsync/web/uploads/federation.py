@@ -24,7 +24,7 @@ from nsync.store import restores
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
-from nsync.web.guests.rights import DidName, permission_with, refuse_if_any
+from nsync.web.auth.rights import DidName, permission_with, refuse_if_any
 from nsync.web.uploads import context
 from nsync.web.uploads.context import Context
 

@@ -17,7 +17,7 @@ from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.completeness import how_to_make_available
 from nsync.store.sql.bound_rows import has_row, same
-from nsync.web.uploads import rse_errors
+from nsync.web import rse_errors
 from nsync.web.uploads.request import PREDECESSOR, Upload, UploadedFiles
 
 _CHECKSUM_BYTES = {"adler32": 4, "md5": 16}

@@ -36,8 +36,9 @@ from nsync.rucio_bridge.operations.own_rows import PublishLimit, as_paused, capt
 from nsync.store import misread_options
 from nsync.store.sql import lock_waits
 from nsync.store.withheld import Withheld
-from nsync.web.guests.rights import DidName
-from nsync.web.uploads import checks, context, rse_errors, shared_storage, unfinished, versions, withdrawn
+from nsync.web import rse_errors
+from nsync.web.auth.rights import DidName
+from nsync.web.uploads import checks, context, shared_storage, unfinished, versions, withdrawn
 from nsync.web.uploads.federation import as_node, common, refuse_restored, require_grants
 from nsync.web.uploads.record_content import Files, RecordContent, read_stored, unprotected
 from nsync.web.uploads.registration import UploadRegistration

@@ -27,9 +27,7 @@ from nsync.store import schema
 from nsync.store.inheritance import Inheritance
 from nsync.store.records import rows
 from nsync.store.sql.bound_rows import has_row, same
-from nsync.web.guests.record_uploads import any_is_published
-from nsync.web.guests.rights import DidName, conditions_for
-from nsync.web.guests.taking_back import with_ancestors
+from nsync.web.auth.rights import DidName, any_is_published, conditions_for, with_ancestors
 from nsync.web.hidden_values import HiddenValues
 from nsync.web.uploads import context, withdrawn
 

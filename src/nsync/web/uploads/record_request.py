@@ -13,7 +13,7 @@ from nsync.errors import RejectedSegment
 from nsync.records.doubts import OF_FOLDERS
 from nsync.records.file_lists import UNKNOWN_LENGTH
 from nsync.records.versions import NO_PREDECESSOR
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads import request
 
 _LENGTH_MAX = request.FILES_MAX * request.PARTS_MAX

@@ -23,7 +23,7 @@ from nsync.records.doubts import LISTED_MAX, causes, distinct
 from nsync.records.file_lists import ADDED
 from nsync.rucio_access.host.opendata_tables import OpenData
 from nsync.rucio_access.tables.metadata import supports_json
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads import containers, context, request, review, withdrawn
 from nsync.web.uploads.publishing import IN_PARTS, STAYS, Draft, Verdict, publish
 from nsync.web.uploads.record import RecordWriter, Written

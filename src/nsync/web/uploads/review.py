@@ -22,7 +22,7 @@ from nsync.rucio_access.host.opendata_tables import OpenData, OpenDataDocument, 
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
 from nsync.store.sql.queries import chunks
-from nsync.web.guests.rights import DidName, conditions_for
+from nsync.web.auth.rights import DidName, conditions_for
 from nsync.web.hidden_values import HiddenValues
 from nsync.web.uploads import context
 from nsync.web.uploads.request import is_guest

@@ -20,7 +20,7 @@ from nsync.rucio_access.host.vouching import ORIGIN
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.store import schema
 from nsync.store.sql.bound_rows import has_row, same
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 
 OFFERED_MAX = 5
 """Limits the RSEs that an advice offers."""

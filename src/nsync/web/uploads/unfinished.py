@@ -22,8 +22,7 @@ from sqlalchemy.orm import Session
 from nsync.records.doubts import Doubt, Kind
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.store import schema
-from nsync.web.guests.record_uploads import any_is_published
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName, any_is_published
 from nsync.web.uploads.missing import Missing
 
 _PART = schema.upload_part.c

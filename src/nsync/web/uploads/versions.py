@@ -32,8 +32,8 @@ from nsync.store.catalogue import withdrawals
 from nsync.store.records.versions import STEPS_MAX
 from nsync.store.sql.bound_rows import has_row, same
 from nsync.store.sql.queries import chunks
+from nsync.web.auth.rights import DidName, Rights
 from nsync.web.granted_scopes import Writer
-from nsync.web.guests.rights import DidName, Rights
 from nsync.web.hidden_values import HiddenValues
 from nsync.web.uploads import federation, request, withdrawn
 from nsync.web.uploads.federation import is_foreign, require_grants

@@ -53,9 +53,9 @@ from nsync.records.doubts import Doubt
 from nsync.rucio_access.host.engine import upload_engine
 from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
-from nsync.web.guests import tokens
-from nsync.web.guests.request_filter import refusal
-from nsync.web.guests.rights import DidName
+from nsync.web.auth import tokens
+from nsync.web.auth.rights import DidName
+from nsync.web.error_responses import refusal
 from nsync.web.uploads import (
     checks,
     context,

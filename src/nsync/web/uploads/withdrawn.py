@@ -14,7 +14,7 @@ from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
-from nsync.web.guests.rights import DidName
+from nsync.web.auth.rights import DidName
 from nsync.web.uploads import context
 from nsync.web.uploads.request import is_guest
 

@@ -38,8 +38,8 @@ from nsync.rucio_access.host.engine import server_engine
 from nsync.store import documents, migrations, token_key
 from nsync.store.sql import lock_waits, named_values
 from nsync.store.token_key import TokenKey
-from nsync.web.guests import tokens
-from nsync.web.guests.tokens import Visitor
+from nsync.web.auth import tokens
+from nsync.web.auth.tokens import Visitor
 from nsync.web.limits import turns
 from nsync.web.limits.shares import GuestName
 

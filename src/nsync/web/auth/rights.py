@@ -32,6 +32,7 @@ from rucio.common.exception import (
 from rucio.common.types import InternalScope
 from rucio.core.rse_expression_parser import parse_expression
 from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import ColumnElement, Row, and_, exists, or_, select
 from sqlalchemy.orm import Session
 
@@ -39,6 +40,7 @@ from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
 from nsync.rucio_access.host import release
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.rse_names import FOREIGN, ORIGIN
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from nsync.rucio_access.tables.scope_names import stored_swaps
@@ -46,12 +48,12 @@ from nsync.rucio_access.tables.visibility import common_scope_of, is_shared
 from nsync.store import schema
 from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction
+from nsync.web import rse_errors
+from nsync.web.auth.accounts import Guest
+from nsync.web.auth.totals import Totals
 from nsync.web.did_paths import did_in
-from nsync.web.guests.accounts import Guest
-from nsync.web.guests.totals import Totals
-from nsync.web.uploads import rse_errors
 
-_DIDS, _SHARED = models.DataIdentifier, schema.shared.c
+_DIDS, _CONTENT, _SHARED = models.DataIdentifier, models.DataIdentifierAssociation, schema.shared.c
 
 
 EXPRESSION_CHARS_MAX = 1000
@@ -122,8 +124,8 @@ class Rights:
         """Returns columns of those of `dids` that exist. Callers must not show them."""
         rows = {}
         for scope, part in conditions_for(dids, _DIDS.scope, _DIDS.name):
-            for row in self.session.execute(select(_DIDS.name.label("_name"), *columns).where(part)):
-                rows[DidName(scope, row._name)] = row
+            for row in self.session.execute(select(_DIDS.name.label("did_name"), *columns).where(part)):
+                rows[DidName(scope, row.did_name)] = row
         return rows
 
     def is_seen(self, scope: str, by_grants: bool = True) -> ColumnElement[bool]:
@@ -355,6 +357,9 @@ def objects_in(values: Any) -> Sequence[Mapping[str, Any]]:
     return values
 
 
+# ---- the rows of DIDs
+
+
 def conditions_for(
     dids: Iterable[DidName], scope_column: Any, name_column: Any
 ) -> Iterator[tuple[str, ColumnElement[bool]]]:
@@ -363,3 +368,23 @@ def conditions_for(
     for scope, group in groupby(sorted(set(dids)), key=lambda did: did.scope):
         for names in chunked((did.name for did in group), CHUNK):
             yield scope, (scope_column == InternalScope(scope)) & name_column.in_(names)
+
+
+def with_ancestors(session: Session, dids: set[DidName], apart_from: Optional[DidName] = None) -> set[DidName]:
+    """Returns the DIDs and all collections above them that are reached without `apart_from`."""
+    reached = set(dids)
+    level = dids
+    while level:
+        parents = set()
+        for _, part in conditions_for(level, _CONTENT.child_scope, _CONTENT.child_name):
+            rows = session.execute(select(_CONTENT.scope, _CONTENT.name).where(part).distinct())
+            parents |= {DidName(scope.external, name) for scope, name in rows}
+        level = parents - reached - {apart_from}
+        reached |= level
+    return reached
+
+
+def any_is_published(session: Session, dids: Iterable[DidName]) -> bool:
+    """Tells whether one of `dids` is open data, and no draft."""
+    published = select(OPEN.c.name).where(OPEN.c.state != OpenDataDIDState.DRAFT).limit(1)
+    return any(session.scalar(published.where(part)) for _, part in conditions_for(dids, OPEN.c.scope, OPEN.c.name))

@@ -20,7 +20,7 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import NotAuthorised
 from nsync.signing import SigningKey
 from nsync.store.token_key import LIFETIME_S, TokenKey
-from nsync.web.guests import tokens
+from nsync.web.auth import tokens
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 
 ATLAS, CMS = (CHARTER.by_name(name) for name in ("atlas", "cms"))
