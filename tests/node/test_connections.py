@@ -19,8 +19,9 @@ THREADS, ROUNDS = 10, 5
 PROGRAM = f"""
 from nsync import daemon
 from nsync.node.node import Node
+from nsync.wiring import EXTENSIONS
 
-engine, sessions = Node(daemon.settings()).bridge.engine, set()
+engine, sessions = Node(daemon.settings(), EXTENSIONS).bridge.engine, set()
 for _ in range({ROUNDS}):
     for connection in [engine.connect() for _ in range({THREADS})]:
         sessions.add(connection.exec_driver_sql("SELECT pg_backend_pid()").scalar())

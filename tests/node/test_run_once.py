@@ -26,6 +26,7 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
+from nsync.wiring import EXTENSIONS
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.fixed_keys import KEYS
 from tests.support.network.in_process import on_a_loop
@@ -116,7 +117,7 @@ async def test_a_backlog_comes_whole_beside_a_peer_that_boasts(
     liar = Listener(Server(bed.charter, belle2, AsyncLog(BoastingLog(belle2.author), None)).app())
     await liar.start(LOOPBACK, bed.ports["belle2"])
     monkeypatch.setattr(nsync.instance.open, "get_engine", lambda: cms.engine)
-    reports = {report.peer: report for report in await nsync.node.node.Node(settings(cms)).run_once()}
+    reports = {report.peer: report for report in await nsync.node.node.Node(settings(cms), EXTENSIONS).run_once()}
     await liar.stop()
     assert reports["atlas"].pulled == COUNT
     assert not reports["atlas"].error
@@ -141,7 +142,7 @@ async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
         monkeypatch.setattr(nsync.node.node, "AUDIT_WAIT_S", 60.0 if ends else 0.5)
         with closing(PostgresInstance(url, "cms")) as user, user.engine.connect() as other:
             other.execute(text("SELECT pg_current_xact_id()"))
-            running = asyncio.ensure_future(nsync.node.node.Node(settings(cms)).run_once())
+            running = asyncio.ensure_future(nsync.node.node.Node(settings(cms), EXTENSIONS).run_once())
             if not ends:
                 with pytest.raises(ConfigError, match=r"not everything is published and applied.*session \d+"):
                     await running

@@ -8,6 +8,7 @@ from nsync.core.namespace.keys import Did
 from nsync.node import follow_up
 from nsync.rucio_bridge.copies.count import Counting
 from nsync.web.public import hits, holdings
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge.curating import set_open_data, settle_and_compare, status
 from tests.support.bridge.foreign_links import answer_to, audit, collection, container, files, make_public, suspend
 from tests.support.bridge.taking_back import withdraw
@@ -110,7 +111,7 @@ def test_an_audit_lets_no_reader_count_until_it_has_found_a_change(either_pair, 
         assert len(answer_to(client, "record", Did(SCOPE, "whole"))["holders"]) == 1
 
     # The node stores the sums, and has not come to the comparisons yet.
-    follow_up.record(cms.bridge, follow_up.read(cms.bridge)._replace(compared=()), cms.now_ms)
+    follow_up.record(cms.bridge, EXTENSIONS, follow_up.read(cms.bridge, EXTENSIONS)._replace(compared=()), cms.now_ms)
     monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
     with serving(cms) as client:
         assert marks(client) == {"box": True, "damaged": True, "whole": False}

@@ -1,6 +1,7 @@
 """Runs the node of one instance.
 
 node        puts the parts together, and lists the background jobs
+extensions  says what the packages above may add to a node
 working     publishes and applies changesets
 pace        decides when it may publish again
 follow_up   renews sums, comparisons and counts after a change

@@ -20,6 +20,7 @@ from nsync.core.namespace.keys import Did
 from nsync.instance import server_limits
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node import follow_up
+from nsync.node.extensions import Extensions
 from nsync.node.follow_up import FollowUp
 from nsync.node.working import Working
 from nsync.rucio_access import listing_cache
@@ -69,11 +70,14 @@ class Comparing:
     """Compares and counts what is due. Both are one job, so that together they take at most half of
     the time. The rows are read without a lock, so a large collection blocks no changeset."""
 
-    def __init__(self, bridge: Bridge, gossip: Gossip, threads: JobThreads, working: Working) -> None:
+    def __init__(
+        self, bridge: Bridge, gossip: Gossip, threads: JobThreads, working: Working, extensions: Extensions
+    ) -> None:
         self._bridge = bridge
         self._gossip = gossip
         self._threads = threads
         self._working = working
+        self._extensions = extensions
         self._pace = working.pace
         self._goes_on = False
         """Whether the last round has done something, and left something."""
@@ -156,7 +160,7 @@ class Comparing:
     async def _round(self) -> bool:
         """Does some of what is due. Tells whether the next round should follow at once."""
         self._changed.clear()  # before the reading, so that a change during it is noticed
-        results = await self._threads.run(follow_up.read, self._bridge)
+        results = await self._threads.run(follow_up.read, self._bridge, self._extensions)
         if results is not None:
             await self._record(results)
         if listing_cache.is_in_use():
@@ -177,7 +181,8 @@ class Comparing:
 
     async def _record(self, results: FollowUp) -> None:
         began_s = time.monotonic()
-        worked = await self._working.transact(partial(follow_up.record, self._bridge, results, wall_ms()))
+        record = partial(follow_up.record, self._bridge, self._extensions, results, wall_ms())
+        worked = await self._working.transact(record)
         if worked.published:
             self._pace.charge(time.monotonic() - began_s, time.monotonic())
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple, Optional
 
-from nsync.preservation.verify import signed_results
+from nsync.node.extensions import Extensions
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import stale
 from nsync.rucio_bridge.completeness import RowDigester
@@ -34,7 +34,7 @@ class FollowUp(NamedTuple):
     recount: Optional[Recount]
     renewed: Renewed
     holds: Sequence[HoldChange] = ()
-    corrects_checks: bool = False
+    has_corrections: bool = False
 
     @property
     def counted(self) -> Collection[PublicDataset]:
@@ -43,8 +43,8 @@ class FollowUp(NamedTuple):
 
     @property
     def needs_signature(self) -> bool:
-        """Tells whether hold states or corrected checks must be published with the numbers."""
-        return bool(self.holds) or self.corrects_checks
+        """Tells whether hold states or corrections must be published with the numbers."""
+        return bool(self.holds) or self.has_corrections
 
     @property
     def has_numbers(self) -> bool:
@@ -52,7 +52,7 @@ class FollowUp(NamedTuple):
         return self.recount is not None or any(self.renewed)
 
 
-def read(bridge: Bridge) -> Optional[FollowUp]:
+def read(bridge: Bridge, extensions: Extensions) -> Optional[FollowUp]:
     """Computes the comparisons, counts and sums that have waited longest. Returns None if nothing
     is due, or if the results need a signature that cannot be given now. It writes nothing."""
     with bridge.database.reading(caches=True) as tx:
@@ -70,19 +70,19 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         public = set() if recount is None else recount.dids
         holds = own_holds.changes(sums, {*public, *renewed.ranges, *renewed.unshared}, public)
         results = FollowUp(compared, recount, renewed, holds)
-        if results.counted and signed_results.outdated(tx, results.counted, ()):
-            results = results._replace(corrects_checks=True)
+        if results.counted and extensions.find_corrections(tx, results.counted, ()):
+            results = results._replace(has_corrections=True)
         if results.needs_signature and publisher.why_blocked is not None:
             return None  # all stays due until it can be signed
     return results if results.compared or results.has_numbers else None
 
 
 @lock_waits.hurried()
-def record(bridge: Bridge, results: FollowUp, now_ms: int) -> WorkReport:
+def record(bridge: Bridge, extensions: Extensions, results: FollowUp, now_ms: int) -> WorkReport:
     """Stores what `read` has computed, and publishes the inventories and hold states that have
     changed."""
     if results.needs_signature and bridge.publisher.may_sign():
-        return _record_at_once(bridge, results, now_ms)
+        return _record_at_once(bridge, extensions, results, now_ms)
     # The sums come first: a change of an RSE finds the results that it voids through them.
     if results.has_numbers:
         _record_numbers(bridge, results, now_ms)
@@ -90,15 +90,14 @@ def record(bridge: Bridge, results: FollowUp, now_ms: int) -> WorkReport:
 
 
 @retried
-def _record_at_once(bridge: Bridge, results: FollowUp, now_ms: int) -> WorkReport:
+def _record_at_once(bridge: Bridge, extensions: Extensions, results: FollowUp, now_ms: int) -> WorkReport:
     """Stores the numbers and publishes in one transaction. Once the sums are stored they are no
     longer due, so no later round would find the changed hold states again."""
     with bridge.database.writing_known_rucio("nothing is counted") as tx:
         _save_numbers(tx, results, now_ms)
-        checks = signed_results.ops(tx, signed_results.outdated(tx, results.counted, results.holds))
-        mine = comparer.record(
-            tx, bridge.publisher, results.compared, now_ms, own_holds.ops(tx, results.holds) + checks
-        )
+        corrections = extensions.correction_ops(tx, extensions.find_corrections(tx, results.counted, results.holds))
+        ops = own_holds.ops(tx, results.holds) + corrections
+        mine = comparer.record(tx, bridge.publisher, results.compared, now_ms, ops)
     return WorkReport(count_ops(mine), tuple(mine), 0.0, audited=True)
 
 

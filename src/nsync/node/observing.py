@@ -31,8 +31,8 @@ from nsync.core.log.heads import Head
 from nsync.instance.checks import LiveNode, Subject
 from nsync.instance.config import PublicSettings, Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause, in_background
-from nsync.monitoring.checks import outputs
 from nsync.node.attempts import Activity, Attempts
+from nsync.node.extensions import Extensions
 from nsync.node.outage import DOES_NOT_ANSWER, TAKES_NO_WRITES, Outage, OutageLog, outage_of
 from nsync.rucio_access.failures import first_line
 from nsync.store import backlog
@@ -71,6 +71,7 @@ class Observing:
         threads: JobThreads,
         status_reader: Executor,
         attempts: Attempts,
+        extensions: Extensions,
     ) -> None:
         """The progress and the checks run in `status_reader`, and so share one connection."""
         self._settings = settings
@@ -78,6 +79,7 @@ class Observing:
         self._gossip = gossip
         self._threads = threads
         self._status_reader = status_reader
+        self._extensions = extensions
         self.outage_log = OutageLog()
         self._node_thread = threading.current_thread()
         self._hostname: Optional[str] = None
@@ -223,7 +225,7 @@ class Observing:
     async def problems(self) -> Reasons:
         """Returns what this node cannot do at the moment, for GET /health/ready."""
         try:
-            return await self._check(outputs.readiness)
+            return await self._check(self._extensions.readiness)
         except DBAPIError as error:
             LOG.warning("the database does not answer: %s", error)
             return NO_DATABASE
@@ -234,7 +236,7 @@ class Observing:
 
         async def step() -> Pause:
             try:
-                await asyncio.wait_for(self._check(outputs.set_gauges), self._stalled_s)
+                await asyncio.wait_for(self._check(self._extensions.set_gauges), self._stalled_s)
             except asyncio.TimeoutError:
                 raise asyncio.TimeoutError(f"{DOES_NOT_ANSWER} within {self._stalled_s:.0f} s") from None
             return pause

@@ -18,6 +18,7 @@ from nsync.node import follow_up
 from nsync.rucio_bridge.copies import count
 from nsync.rucio_bridge.copies import tables as copies
 from nsync.rucio_bridge.copies.tables import CopyCount, DamageReport
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge import storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, revoke, sign, state
 from tests.support.bridge.curating import PUBLIC, key, settle_and_compare
@@ -248,10 +249,10 @@ def test_a_change_during_the_count_leaves_the_dataset_due(federation):
     atlas, cms = mirrored(federation)
     cms.edit("UPDATE replicas SET state = 'T' WHERE name = 'd.f0' AND path IS NULL")
     cms.work()
-    found = follow_up.read(cms.bridge)
+    found = follow_up.read(cms.bridge, EXTENSIONS)
     cms.edit("UPDATE replicas SET state = 'A' WHERE state = 'T'")
     cms.work()
-    follow_up.record(cms.bridge, found, cms.now_ms)
+    follow_up.record(cms.bridge, EXTENSIONS, found, cms.now_ms)
     assert (counted(cms)["d"].is_due, counted(cms)["d"].copies) == (True, 1)
     assert agreed([atlas, cms]).copies == 2
 

@@ -16,6 +16,7 @@ from nsync.core.namespace.keys import Did
 from nsync.curation import did_list
 from nsync.node import follow_up
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge.curating import (
     PUBLIC,
     causes,
@@ -353,9 +354,9 @@ def test_a_change_during_the_comparison_voids_its_result(whole):
     atlas, _ = whole
     set_meta(atlas, D, {"project": "one"})
     atlas.work()
-    results = follow_up.read(atlas.bridge)
+    results = follow_up.read(atlas.bridge, EXTENSIONS)
     declare_bad(atlas)
-    follow_up.record(atlas.bridge, results, atlas.now_ms)
+    follow_up.record(atlas.bridge, EXTENSIONS, results, atlas.now_ms)
     assert verdict(atlas, D).cause == "due"
     assert atlas.catalogue()[D].inventory is None
 

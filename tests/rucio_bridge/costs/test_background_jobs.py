@@ -17,6 +17,7 @@ from nsync.node.pace import Pace
 from nsync.preservation.mirrors import plan
 from nsync.preservation.mirrors.tables import Mirror, MirrorChoice
 from nsync.store.comparisons import INCOMPLETE
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge.curating import settle_and_compare, verdict
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases import foreign_keys
@@ -61,7 +62,7 @@ def node_of(instance, directory, monkeypatch):
         tls=None,
         replica_interval_s=0,
     )
-    return Node(settings)
+    return Node(settings, EXTENSIONS)
 
 
 def fill(atlas, cms):

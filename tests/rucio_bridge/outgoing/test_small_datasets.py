@@ -17,6 +17,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.outgoing import new_files
 from nsync.store.comparisons import COMPLETE
 from nsync.store.sql.transactions import writing
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge.curating import compare
 from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.small_datasets import add_all_cases, add_small_datasets, files_of, make_public
@@ -177,10 +178,10 @@ def test_comparing_and_counting_send_no_statement_for_each_dataset(sqlite_pair: 
     for prefix, count in (("first", 2), ("few", 4), ("many", 16)):
         make_public(atlas, UNSHARED, add_small_datasets(atlas, UNSHARED, count, prefix))
         atlas.work()
-        at_home = statements_of(atlas, lambda: follow_up.read(atlas.bridge))
+        at_home = statements_of(atlas, lambda: follow_up.read(atlas.bridge, EXTENSIONS))
         assert compare(atlas)
         settle(pair)
-        counts.append((at_home, statements_of(cms, lambda: follow_up.read(cms.bridge))))
+        counts.append((at_home, statements_of(cms, lambda: follow_up.read(cms.bridge, EXTENSIONS))))
         assert compare(cms)
     # What the query cache still holds varies a little. One statement for each dataset would add 12.
     assert all(many <= few + 3 for few, many in zip(counts[1], counts[2])), counts

@@ -28,6 +28,7 @@ from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import SHOWN, distinct_files, files_in
 from nsync.web.public import files as file_pages
 from nsync.web.public.view import PublicView
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge import storage
 from tests.support.bridge.curating import PUBLIC, causes, compare, key, set_meta, settle_and_compare, verdict
 from tests.support.databases import polled
@@ -215,16 +216,16 @@ def test_the_sums_equal_a_plain_count_after_any_history(members, seed):
             settle(pair)
         # Rounds are stored late and out of order, as by two nodes, or never, as by a killed one.
         at = rng.choice(pair)
-        if found := follow_up.read(at.bridge):
+        if found := follow_up.read(at.bridge, EXTENSIONS):
             rounds.append((at, found))
         if rounds and rng.random() < 0.6:
             at, found = rounds.pop(rng.randrange(len(rounds)))
             at.now_ms += 1
             if rng.random() < 0.2:
                 with patch.object(dataset_replicas, "write", side_effect=SystemExit), suppress(SystemExit):
-                    follow_up.record(at.bridge, found, at.now_ms)
+                    follow_up.record(at.bridge, EXTENSIONS, found, at.now_ms)
             else:
-                follow_up.record(at.bridge, found, at.now_ms)
+                follow_up.record(at.bridge, EXTENSIONS, found, at.now_ms)
         if step % 6 == 5:
             if pair[0].bridge.publisher.poll is not None:  # only an audit finds its deletions
                 ask_for_audit(pair[0])

@@ -33,6 +33,7 @@ from nsync.store.comparisons import Verdict
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import OLDEST_SERVED, PeerRecord
 from nsync.store.sql.transactions import writing
+from nsync.wiring import EXTENSIONS
 from tests.support.databases.instances import EXPRESSION, Instance, settle
 from tests.support.fixed_keys import KEYS, learn_documents
 
@@ -114,9 +115,9 @@ def authors(count: int) -> list[dict[str, str]]:
 def compare(at: Instance) -> bool:
     """Compares and counts all that is due. Tells whether there was anything to compare."""
     found = False
-    while due := follow_up.read(at.bridge):
+    while due := follow_up.read(at.bridge, EXTENSIONS):
         at.now_ms += 1
-        found |= not follow_up.record(at.bridge, due, at.now_ms).idle
+        found |= not follow_up.record(at.bridge, EXTENSIONS, due, at.now_ms).idle
     return found
 
 

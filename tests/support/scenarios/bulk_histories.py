@@ -23,6 +23,7 @@ from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store import withdrawn
 from nsync.store.sql import query_cache
+from nsync.wiring import EXTENSIONS
 from tests.support.bridge.curating import end_pattern, keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.bridge.taking_back import publish, withdraw
@@ -284,7 +285,8 @@ def seen(at: Instance) -> set[tuple[str, str]]:
     """Returns what an operator or a user can see at an instance: each thing with its kind."""
     with at.bridge.database.reading() as tx:
         renewed = Sums(tx, RowDigester(tx)).renew_due()
-    follow_up.record(at.bridge, follow_up.FollowUp((), None, renewed), at.now_ms)  # for the dataset replicas
+    # It writes the dataset replicas.
+    follow_up.record(at.bridge, EXTENSIONS, follow_up.FollowUp((), None, renewed), at.now_ms)
     found: dict[str, Any] = {
         **{source.split()[0]: at.query(f"SELECT {columns} FROM {source}") for source, columns in _SEEN.items()},
         "catalogue": at.catalogue().items(),

@@ -1,7 +1,7 @@
 """Finds that this site's own Rucio server or shared storage is down.
 
-The node probes them (node/probing.py) and stores what it finds, so `status` and the dashboard call
-nobody. `doctor` probes them itself. A probe asks whether something answers, and whether a web
+The node probes them (monitoring/probing.py) and stores what it finds, so `status` and the dashboard
+call nobody. `doctor` probes them itself. A probe asks whether something answers, and whether a web
 storage finds a shared file. One that wants a login is up.
 """
 

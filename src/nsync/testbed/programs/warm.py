@@ -44,7 +44,7 @@ PRELOADED = {
     ),
     "database": (
         *(f"nsync.cli.{name}" for name in ("serve", "status", "bridge", "conflict", "diff", "peer", "provenance")),
-        *("nsync.cli.membership", "nsync.cli.grant", "nsync.node.node", "nsync.transport.http.listener"),
+        *("nsync.cli.membership", "nsync.cli.grant", "nsync.node.node", "nsync.wiring"),
         *("nsync.rucio_bridge.node.bridge", "rich.table", "psycopg", "flask", "nsync.monitoring.status"),
     ),
     "metadata": (
