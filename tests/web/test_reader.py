@@ -23,8 +23,9 @@ from werkzeug import Request, Response
 
 from nsync.client import DataIncomplete, DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
-from nsync.client.reader import did_of, suspension
+from nsync.client.reader import did_of, finder_of, suspension
 from nsync.client.reader.errors import ServerTooOld
+from nsync.client.reader.own_server import OwnServer
 from nsync.errors import NsyncError, TransportError
 from nsync.records import replica_lists, tree_paths
 from nsync.store.peers import peer_table
@@ -205,7 +206,7 @@ def test_a_user_is_told_that_the_server_is_cut_off_from_a_home(reader):
     with (client := NsyncClient()).session:
         for failures, cut_off in [(1, ["cms"]), (0, [])]:
             peers.save([PeerRecord("cms", failures=failures, since_ms=failures or None)])
-            assert [one["name"] for one in client._list_pending("cms.open") if one["cut_off"]] == cut_off
+            assert [one["name"] for one in OwnServer(client).pending("cms.open") if one["cut_off"]] == cut_off
 
 
 class FailingProxy:
@@ -291,7 +292,7 @@ def test_one_request_opens_a_file_in_each_spelling(reader, fs, requested):
         requested.clear()
         with fs.open(path) as opened:
             assert (opened.size, len(requested)) == (WORLD.dids[file].number, 1), requested
-    assert reader._look_up(text(WHOLE), 1000) == (reader.record(text(WHOLE)), list(reader.files(text(WHOLE))))
+    assert finder_of(reader).look_up(text(WHOLE), 1000) == (reader.record(text(WHOLE)), list(reader.files(text(WHOLE))))
 
 
 @pytest.mark.long
@@ -303,10 +304,10 @@ def test_one_request_tells_the_same_of_private_files_and_storage_as_many(reader,
             record = reader.record(did)
         except DataNotFound:
             with pytest.raises(DataNotFound):
-                reader._look_up(did, 1)
+                finder_of(reader).look_up(did, 1)
             continue
         requested.clear()
-        found, files = reader._look_up(did, 1)
+        found, files = finder_of(reader).look_up(did, 1)
         assert suspension(found) == suspension(record)
         if files is not None:
             assert requested == ["/nsync/lookup"]
@@ -335,7 +336,7 @@ def test_a_server_that_cannot_tell_if_it_is_cut_off_is_refused_for_collections(r
     monkeypatch.setattr(instances.Doubts, "of", lambda doubts, name: {"changes_pending": False})  # as release 0.8.0
     monkeypatch.setattr("nsync.web.public.lookup.instances", Mock(listed=lambda *_: []))  # its lookup has no doubts
     with pytest.raises(ServerTooOld):
-        reader._look_up(text(WHOLE), 100)
+        finder_of(reader).look_up(text(WHOLE), 100)
     with pytest.raises(ServerTooOld):
         reader.record(text(WHOLE))
     with pytest.raises(ServerTooOld):
@@ -381,7 +382,7 @@ def test_a_server_that_may_be_behind_is_compared_with_the_home_while_that_answer
             doubt: True,
             "common_scope": "s",
         }
-        monkeypatch.setattr(NsyncClient, "_list_pending", lambda client, scope: [home])
+        monkeypatch.setattr(OwnServer, "pending", lambda _, scope: [home])
         there = f"s:{WHOLE.name}"
         bed.publish(there, {}, document={"title": "corrected"})
         with pytest.raises(TransportError, match="another description"):
@@ -438,7 +439,7 @@ def test_each_listing_of_a_private_container_tells_of_an_incomplete_record_in_it
 def test_a_container_is_compared_with_the_home_of_what_it_holds(private_container, monkeypatch):
     with made_up() as bed, Reader() as behind, (client := NsyncClient()).session:
         home = {"name": "atlas", "rucio": bed.atlas.url, "me": False, "cut_off": True, "common_scope": "s"}
-        monkeypatch.setattr(NsyncClient, "_list_pending", lambda _, scope: [home] if scope != "user.root" else [])
+        monkeypatch.setattr(OwnServer, "pending", lambda _, scope: [home] if scope != "user.root" else [])
         with pytest.raises(TransportError, match="no longer shows"):
             behind.files(":".join(private_container))
         with pytest.raises(DataIncomplete, match="no longer shows"):

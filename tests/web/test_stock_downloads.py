@@ -22,6 +22,7 @@ from rucio.core.rse import add_protocol, get_rse_id
 from rucio.rse import get_rse_client, rsemanager
 
 from nsync.client.client import NsyncClient
+from nsync.client.reader.own_server import OwnServer
 from tests.support.bridge import storage
 from tests.support.databases.instances import ROOT
 from tests.support.web.guest_server import guest_token
@@ -184,7 +185,7 @@ def test_nothing_changes_for_other_logins_or_for_programs_that_only_ask(site):
         client, dids = Client(), [{"scope": SCOPE, "name": name} for name in FOREIGN]
         lines = client.list_replicas(dids, schemes=["root", "davs"], resolve_parents=True, sort="random")
         metalink = client.list_replicas(dids, schemes=["root", "davs"], metalink=True, sort="random")
-        of_nsync = NsyncClient()._read(f"{client.host}/rses/BOTH").json()
+        of_nsync = OwnServer(NsyncClient()).read(f"{client.host}/rses/BOTH").json()
         return json.dumps([list(lines), metalink, of_nsync, [client.get_rse(rse) for rse in FOREIGN]])
 
     with_jwt = answers()

@@ -13,10 +13,10 @@ from nsync.cli import param_types
 from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, parts_choice
-from nsync.client.reader import Reader, check_suspension, did_of, why_unreadable
+from nsync.client.reader import Reader, check_suspension, did_of, finder_of, why_unreadable
+from nsync.client.reader.errors import require_whole
 from nsync.client.reader.name_filter import is_chosen, name_filter
-from nsync.client.reader.reader import datasets_in, index_files_in
-from nsync.client.reader.selection import Selection, require_whole
+from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
 from nsync.common import exit_codes
 from nsync.common.wording import printable
@@ -89,7 +89,7 @@ def files(
                 "--scheme file needs an account: only your own instance may give paths of local files", exit_codes.USAGE
             )
         listing = AddressListing(reader, schemes, filter_name, with_parts)
-        records = list(listing.selection.records(reader._to_list(data)))
+        records = list(listing.selection.records(finder_of(reader).to_list(data)))
         for record in records:
             check_suspension(record, allow_suspended)
         if tree is not None:
@@ -113,7 +113,7 @@ class AddressListing:
     ) -> None:
         self._reader, self._schemes, self._filter_name = reader, schemes, filter_name
         self._is_wanted = name_filter(filter_name)
-        self.selection = Selection(reader, with_parts, self._is_wanted)
+        self.selection = Selection(finder_of(reader), with_parts, self._is_wanted)
         self._usual = {*SCHEMES["https"], *SCHEMES["http"], *SCHEMES["root"]}
         if not reader.is_anonymous:
             self._usual.add("file")
@@ -135,7 +135,7 @@ class AddressListing:
         """Yields once each file of the records that matches the filter, with `did` and `address`.
         It leaves out the DIDs in `without`. If there is no such file, that is a problem."""
         file_count = match_count = 0
-        for file in self._reader._files_of(records):
+        for file in finder_of(self._reader).files_of(records):
             if did_of(file) in without:
                 continue
             file_count += 1
@@ -179,12 +179,12 @@ def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], t
     for record in records:
         samples: Iterable[Json] = [record]
         if by_dataset and record["did_type"] == "CONTAINER":
-            samples = datasets_in(reader, record)
+            samples = finder_of(reader).datasets_in(record)
             if not record["length"]:  # it may have no dataset to tell of that
                 listing.say(f"there are no files in {did_of(record)}")
         for sample in samples:
             listing.selection.note(sample)
-            data_files = listing.files([sample], without=index_files_in(reader, sample))
+            data_files = listing.files([sample], without=finder_of(reader).index_files_in(sample))
             fileset[did_of(sample)] = _dataset(sample, data_files, tree)
     listing.say_gaps()
     return fileset

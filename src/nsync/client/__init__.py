@@ -30,14 +30,15 @@ from nsync.records.datacite import as_datacite
 from nsync.records.funding import Funder
 
 if TYPE_CHECKING:
-    from nsync.client.client import Found, NsyncClient
+    from nsync.client.client import NsyncClient
+    from nsync.client.reader.own_server import Found
     from nsync.client.upload.files import OnSkipped
     from nsync.client.upload.record import OnPublish, UploadedRecord
     from nsync.client.upload.release import OnRelease, Release
     from nsync.client.upload.steps import OnStored, OnUploadStep
 
 _MODULE_OF = {
-    "Found": "client",
+    "Found": "reader.own_server",
     "NsyncClient": "client",
     "OnPublish": "upload.record",
     "OnRelease": "upload.release",

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Optional, Union
 
-from nsync.client.reader import DataNotFound, Reader, did_of
+from nsync.client.reader import DataNotFound, Reader, did_of, finder_of
 from nsync.client.reader.errors import DataRetracted, MembersBehind
 from nsync.client.reader.public import PublicSource
 from nsync.common.wording import printable
@@ -35,11 +35,11 @@ def cite_all(wanted: Iterable[Union[str, int]], reader: Reader) -> list[Citation
     known: dict[str, Citation] = {}
     for what in wanted:
         try:
-            dids += reader._dids(what)
+            dids += finder_of(reader).dids(what)
         except DataRetracted as retracted:
             dids.append(did_of(retracted.tombstone))
             known[dids[-1]] = citation_in(retracted.tombstone)
-    if isinstance(source := reader._source, PublicSource):
+    if isinstance(source := finder_of(reader).source, PublicSource):
         with suppress(MembersBehind):  # asked singly, such a member still answers for a closed record
             small = source.small_records(sorted(set(dids) - known.keys()))
             known.update((did_of(record), Citation.of(record)) for record in small if isinstance(record, dict))
@@ -50,7 +50,7 @@ def cite_all(wanted: Iterable[Union[str, int]], reader: Reader) -> list[Citation
 def _look_up(did: str, reader: Reader, known: dict[str, Citation]) -> list[str]:
     """Returns the records that are cited for a DID, and adds their citations to `known`."""
     try:
-        record = reader._record(did)
+        record = finder_of(reader).record(did)
     except DataRetracted as retracted:
         known[did] = citation_in(retracted.tombstone)
         return [did]

@@ -31,6 +31,7 @@ from rucio.common.exception import RSEAccessDenied, RucioException, ServiceUnava
 from rucio.common.utils import wlcg_token_discovery
 from rucio.rse import rsemanager
 
+from nsync.client.reader.own_server import OwnServer
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.facts import X509Files, user_proxy
 from nsync.client.storage.tokens import Tokens, libraries_find, without_token
@@ -69,7 +70,7 @@ def is_for_storage(token: str) -> bool:
 
 
 def user_storage(client: Any, retries: Optional[Retries] = None) -> StorageClient:
-    """Returns a client for storage with the credentials of the user of a `NsyncClient`."""
+    """Returns a client for storage with the credentials of the user of a client of Rucio."""
     tokens, x509 = _UserTokens(client), None if user_proxy() else _other_x509()
     return StorageClient(tokens.token_for, x509=x509, retries=retries, why_withheld=tokens.why_withheld)
 
@@ -85,16 +86,16 @@ def _other_x509() -> Optional[X509Files]:
 def renew_login(client: Any) -> None:
     """Lets a client of Rucio read its OIDC token again, which the user's agent may have renewed."""
     if client.auth_type == "oidc":
-        client._BaseClient__read_token()
+        client._BaseClient__read_token()  # no public method does it, and a new client would log in again
 
 
 class _UserTokens:
     """Looks up the token for an RSE, by the table in the header."""
 
     def __init__(self, client: Any) -> None:
-        self._client = client
-        self._cached = lru_cache(lambda path, period: client._read(f"{client.host}/rses/{path}").json())
-        self._own_organisation = lru_cache(client._own_organisation)
+        self._client, server = client, OwnServer(client)
+        self._cached = lru_cache(lambda path, period: server.read(f"{server.host}/rses/{path}").json())
+        self._own_organisation = lru_cache(server.organisation)
 
     def token_for(self, rse: str) -> Optional[str]:
         try:

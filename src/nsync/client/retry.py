@@ -10,6 +10,7 @@ from typing import Any, Optional
 
 from requests import PreparedRequest, Session  # type: ignore[import-untyped]
 from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
+from rucio.client.baseclient import BaseClient
 from urllib3.util.retry import Retry  # type: ignore[import-untyped]
 
 from nsync.common import net
@@ -61,3 +62,7 @@ class Retrying:
             session.mount(scheme, _RetryAdapter())
         session.max_redirects = HttpPolicy.OWN_RUCIO.redirects_max
         self._session = session
+
+
+class RetryingClient(Retrying, BaseClient):  # type: ignore[misc]  # Rucio has no types
+    """Logs in as Rucio's configuration says, and has no verbs of its own."""

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 from pybtex.database import parse_string
 
-from nsync.client import DataNotFound, Reader, as_text, cite
+from nsync.client import DataNotFound, as_text, cite
+from nsync.client.reader.finder import Finder
 from tests.compatibility.observed import json_lines
 from tests.support import cli, json_page
 from tests.support.databases.instances import Instance
@@ -61,11 +62,11 @@ def test_nothing_is_printed_if_one_record_is_not_found(url: str, what: str) -> N
 
 def test_with_an_account_suspended_data_are_marked_and_others_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only a user with an account gets such records."""
-    monkeypatch.setattr(Reader, "_source", SimpleNamespace(record=lambda did: record(state="SUSPENDED")))
+    monkeypatch.setattr(Finder, "source", SimpleNamespace(record=lambda did: record(state="SUSPENDED")))
     done = cli.run("cite", "cms.open:muons")
     assert done.returncode == 0
     assert "[SUSPENDED" in done.stdout
     assert "is SUSPENDED" in done.stderr
-    monkeypatch.setattr(Reader, "_source", SimpleNamespace(record=lambda did: record(state=None)))
+    monkeypatch.setattr(Finder, "source", SimpleNamespace(record=lambda did: record(state=None)))
     with pytest.raises(DataNotFound, match="is not open data"):
         cite("cms.open:muons")

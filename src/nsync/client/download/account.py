@@ -37,12 +37,13 @@ from rucio.common.exception import RucioException, SourceNotFound
 from rucio.rse import rsemanager
 from rucio.version import version_string
 
-from nsync.client.client import NsyncClient, lines_of
 from nsync.client.credentials import renew_login, user_storage, with_protocol
 from nsync.client.download import disk
 from nsync.client.download.results import FileResult
 from nsync.client.download.sources import ReplicaSources, ReplicaWay, of_file
+from nsync.client.reader.own_server import OwnServer, lines_of
 from nsync.client.reader.shapes import Json
+from nsync.client.retry import RetryingClient
 from nsync.client.site import NO_SITE, user_site
 from nsync.client.storage import ReplicaFailed, StorageDown, can_read, https, xrootd
 from nsync.client.storage.failures import NO_CHECKSUM, origin
@@ -50,7 +51,6 @@ from nsync.client.storage.retries import Retries
 from nsync.common import net
 from nsync.records.pfn import is_signed, scheme_of, without_signature
 from nsync.records.replica_lists import SCHEMES
-from nsync.rucio_access.host import release
 
 TRANSFER_S = 24 * 3600
 """Limits a transfer by one of Rucio's protocols. Their own six minutes are too few for a large
@@ -68,7 +68,7 @@ class AccountSources(ReplicaSources):
     """Reads replicas with the user's credentials. Temporary files lie in `folder`."""
 
     def __init__(self, folder: Path, retries: Retries) -> None:
-        self._client, self._folder = NsyncClient(), folder
+        self._client, self._folder = RetryingClient(), folder
         self._lock, self._archive_lock = threading.RLock(), threading.Lock()
         self._why_not = cache(self._why_no_protocol)
         super().__init__(user_storage(self._client, retries))
@@ -100,9 +100,9 @@ class AccountSources(ReplicaSources):
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
         own = list(super().ways(replica, size)) if can_read(pfn) else []
         if is_signed(pfn):
-            own.append(lambda start: self._storage.read(self._signed_anew(replica), start, size=size))
+            own.append(lambda start: self.storage.read(self._signed_anew(replica), start, size=size))
         is_web = scheme_of(pfn) in https.SCHEMES
-        if is_web and (os.environ.get(net.STORAGE_CA) or self._storage.tokens.chosen(replica["rse"], pfn)):
+        if is_web and (os.environ.get(net.STORAGE_CA) or self.storage.tokens.chosen(replica["rse"], pfn)):
             return own
         if own and replica["needs_tls"]:
             return own
@@ -124,8 +124,7 @@ class AccountSources(ReplicaSources):
         dids = [{"scope": file["scope"], "name": file["name"]}]
         asked = {"dids": dids, "schemes": SCHEMES, "resolve_archives": True, "ignore_availability": False, **options}
         with self._lock:
-            url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
-            answer = self._client._checked(self._client._send_request(url, data=json.dumps(asked), **post))
+            answer = OwnServer(self._client).ask("POST", f"{self._client.host}/replicas/list", data=json.dumps(asked))
             return {pfn: replica for line in lines_of(answer) for pfn, replica in line["pfns"].items()}
 
     def _signed_anew(self, replica: Json) -> Json:
@@ -165,7 +164,7 @@ class AccountSources(ReplicaSources):
         if replica["needs_tls"] and scheme_of(pfn) != "file":
             raise ReplicaFailed(f"{rse}: {NO_CHECKSUM}, and its protocol is {scheme_of(pfn)}")
         if scheme_of(pfn) in xrootd.SCHEMES:
-            self._storage.warn_of_bypass(origin(pfn))
+            self.storage.warn_of_bypass(origin(pfn))
 
         def get(protocol: Any) -> None:
             protocol.get(pfn, str(path), transfer_timeout=None if _is_web(protocol) else TRANSFER_S)
@@ -174,7 +173,7 @@ class AccountSources(ReplicaSources):
         with self._retries.asking(rse, f"{rse} {scheme_of(pfn)}"):
             began_s = time.monotonic()
             try:
-                with_protocol(self._storage.tokens, self._settings(rse), "read", scheme_of(pfn), get, impl=impl)
+                with_protocol(self.storage.tokens, self._settings(rse), "read", scheme_of(pfn), get, impl=impl)
                 path.stat()  # raises if the protocol has written no file
                 return path
             except Exception as error:  # each protocol has the errors of its libraries

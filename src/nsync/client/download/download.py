@@ -16,7 +16,7 @@ from nsync.client.download.results import FileResult, FilesMissing
 from nsync.client.download.sources import ReplicaSources
 from nsync.client.download.speeds import RseSpeeds
 from nsync.client.download.transfer import FilePostponed, FileTransfer, TransferContext
-from nsync.client.reader import Reader, WrongRequest, did_of
+from nsync.client.reader import Reader, WrongRequest, did_of, finder_of
 from nsync.client.reader.name_filter import every_name, is_chosen
 from nsync.client.reader.selection import Selection
 from nsync.client.storage import StorageClient
@@ -78,9 +78,10 @@ class Download:
         self._rses = [rses] if isinstance(rses, str) else list(rses)
         self._patience_s = patience_s
         self._reader, self._folder = reader, with_home(Path(directory))
-        selection = Selection(reader, with_parts, is_wanted)
+        finder = finder_of(reader)
+        selection = Selection(finder, with_parts, is_wanted)
         takes = partial(is_chosen, by_name=is_wanted, by_path=or_path)
-        self._plan = DownloadPlan(reader, selection, what, takes, allow_suspended, limit, true_names, self._folder)
+        self._plan = DownloadPlan(finder, selection, what, takes, allow_suspended, limit, true_names, self._folder)
         self.beyond_limit = len(self._plan.beyond_limit)
         self.length, self.bytes = len(self._plan), self._plan.bytes
         self.incomplete, self.empty = selection.gaps(), self._plan.empty

@@ -15,7 +15,8 @@ from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
 from nsync.client.local_names import PART, WantedFile, local_paths
-from nsync.client.reader import DataIncomplete, DataNotFound, Reader, check_suspension, did_of
+from nsync.client.reader import DataIncomplete, DataNotFound, check_suspension, did_of
+from nsync.client.reader.finder import Finder
 from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
 from nsync.common.wording import printable
@@ -44,7 +45,7 @@ class DownloadPlan:
 
     def __init__(
         self,
-        reader: Reader,
+        finder: Finder,
         selection: Selection,
         what: Sequence[str],
         is_wanted: Callable[[Json], bool],
@@ -66,14 +67,14 @@ class DownloadPlan:
         self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
         try:
             records: list[Json] = []
-            for record in selection.records(reader._to_list(what)):
+            for record in selection.records(finder.to_list(what)):
                 check_suspension(record, allow_suspended)
                 # All are found before the first is listed, so their large values are dropped.
                 records.append({**record, "document": None, "metadata": {}, "copies": []})
             for record in records:
-                self._add(record, reader._files_of([record]), is_wanted)
+                self._add(record, finder.files_of([record]), is_wanted)
                 for inner in record["suspended"]:
-                    self._suspended.update(map(did_of, reader._files_of([reader._one_record(inner)])))
+                    self._suspended.update(map(did_of, finder.files_of([finder.one_record(inner)])))
             if len(self._paths) == limit:
                 selection.is_narrowed = True
             if not self._paths:

@@ -38,7 +38,7 @@ class ReplicaSources:
     """Reads replicas with `StorageClient` alone. Threads can share it."""
 
     def __init__(self, storage: StorageClient) -> None:
-        self._storage = storage
+        self.storage = storage
 
     def replicas(self, file: Json) -> Sequence[Json]:
         """Returns the replicas of a file in the order in which they are tried."""
@@ -51,11 +51,11 @@ class ReplicaSources:
     def ways(self, replica: Json, size: Optional[int] = None) -> Sequence[ReplicaWay]:
         """Returns the ways to a replica of `size` bytes. The next is tried if storage refuses
         one."""
-        return [partial(self._storage.read, replica, size=size)]
+        return [partial(self.storage.read, replica, size=size)]
 
     def report(self, result: FileResult, collection: Optional[str], replica: Optional[Json], began_s: float) -> None:
         """Tells the server of a download. A reader tells nobody."""
 
     def close(self) -> None:
         """Closes the connections."""
-        self._storage.close()
+        self.storage.close()

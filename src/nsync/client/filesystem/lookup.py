@@ -34,9 +34,18 @@ from typing import NamedTuple, Optional, TypeVar, Union
 
 from fsspec.utils import glob_translate
 
-from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, wanted, why_unreadable
-from nsync.client.reader.errors import DataIncomplete, DataRetracted, InvalidName, MembersBehind
-from nsync.client.reader.selection import Selection, require_whole
+from nsync.client.reader import (
+    DataNotFound,
+    Reader,
+    WrongRequest,
+    check_suspension,
+    did_of,
+    finder_of,
+    wanted,
+    why_unreadable,
+)
+from nsync.client.reader.errors import DataIncomplete, DataRetracted, InvalidName, MembersBehind, require_whole
+from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.common.wording import printable
@@ -175,6 +184,7 @@ class PathLookup:
 
     def __init__(self, reader: Reader, options: ReadOptions) -> None:
         self._reader, self._options, self._lock = reader, options, threading.RLock()
+        self._finder = finder_of(reader)
         self._files: dict[str, KnownFile] = {}
         self._directories: dict[str, KnownDirectory] = {}
         self._dids: dict[str, str] = {}
@@ -417,7 +427,7 @@ class PathLookup:
         """Asks the reader what a path names, and caches the answer. Raises DataSuspended unless
         that is allowed."""
         with self._lock:
-            record, listed = self._reader._look_up(path, files_max)
+            record, listed = self._finder.look_up(path, files_max)
             self._check_suspension(record)
             if record["did_type"] != "FILE":
                 directory = self._directory(path, record, listed)
@@ -432,7 +442,7 @@ class PathLookup:
             return files[0]
 
     def _directory(self, path: str, record: Json, listed: Optional[list[Json]]) -> KnownDirectory:
-        selection = Selection(self._reader, self._options.with_parts, parts_advice=_HOW_TO_CHOOSE_PARTS)
+        selection = Selection(self._finder, self._options.with_parts, parts_advice=_HOW_TO_CHOOSE_PARTS)
         records = list(selection.records([record]))
         for part in records:
             if part is not record:
@@ -443,7 +453,7 @@ class PathLookup:
         check_suspension(record, self._options.allow_suspended, _HOW_TO_READ_SUSPENDED)
 
     def _list(self, record: Json, listed: Optional[list[Json]]) -> list[KnownFile]:
-        files = [_known(file) for file in listed or self._reader._files_of([record])]
+        files = [_known(file) for file in listed or self._finder.files_of([record])]
         _cache(self._files, {file.did: file for file in files}, max(FILES_MAX, len(files)))
         return files
 

@@ -433,10 +433,10 @@ def _in_folder(folder: Union[str, Path], file: KnownFile) -> str:
 def _connect(options: ReadOptions) -> _PerProcess:
     reader = Reader(options.url)
     if reader.url is None:
-        from nsync.client.client import NsyncClient  # these import Rucio's client
-        from nsync.client.credentials import user_storage
+        from nsync.client.credentials import user_storage  # these import Rucio's client
+        from nsync.client.retry import RetryingClient
 
-        storage = user_storage(NsyncClient(), Retries())
+        storage = user_storage(RetryingClient(), Retries())
     else:
         storage = StorageClient(member=reader.url.split(",")[0], retries=Retries())
     lookup = PathLookup(reader, options)

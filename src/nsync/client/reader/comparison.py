@@ -8,27 +8,25 @@ If no current member answers, the lists stand: the home may be gone, while mirro
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Optional
+from typing import Optional
 
 from nsync.client.reader.addresses import usable_addresses
 from nsync.client.reader.backlog import Backlog, lacks
 from nsync.client.reader.errors import DataNotFound, MembersBehind
 from nsync.client.reader.members import Members
+from nsync.client.reader.own_server import OwnServer
 from nsync.client.reader.public import PublicSource, named, query_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.common.wording import printable
 from nsync.records.replica_lists import FileInRucio
-
-if TYPE_CHECKING:
-    from nsync.client.client import NsyncClient
 
 
 class Comparison:
     """Raises MembersBehind for a list that a current member contradicts. It sends no request while
     the own server is current."""
 
-    def __init__(self, client: NsyncClient, backlog: Backlog) -> None:
-        self._client, self._backlog = client, backlog
+    def __init__(self, server: OwnServer, backlog: Backlog) -> None:
+        self._server, self._backlog = server, backlog
         self._by_scope: dict[str, tuple[Members, str]] = {}
         """The other members, and the name that the scope has among them."""
 
@@ -73,9 +71,9 @@ class Comparison:
         if not (homes := self._doubted(scope)):
             return None
         if scope not in self._by_scope:
-            instances = sorted(self._client._list_pending(scope), key=lambda instance: instance["name"] not in homes)
+            instances = sorted(self._server.pending(scope), key=lambda instance: instance["name"] not in homes)
             urls = usable_addresses(
-                [instance["rucio"] for instance in instances if not instance["me"]], [self._client.host]
+                [instance["rucio"] for instance in instances if not instance["me"]], [self._server.host]
             )
             self._by_scope[scope] = Members(urls), instances[0].get("common_scope", scope)
         members, common = self._by_scope[scope]
@@ -85,7 +83,7 @@ class Comparison:
         homes = self._doubted(scope)
         return MembersBehind(
             printable(
-                f"{self._client.host} {lacks(homes)}, and {member} {what}; try again later, or read there with --from"
+                f"{self._server.host} {lacks(homes)}, and {member} {what}; try again later, or read there with --from"
                 " URL or NSYNC_FROM"
             ),
             homes,

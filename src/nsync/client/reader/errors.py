@@ -1,13 +1,15 @@
 """Defines what a `Reader` raises beside `TransportError`, which says to try again later."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Optional
 
 from nsync.client.reader.shapes import Json, did_of
 from nsync.common.wording import printable
-from nsync.errors import ConfigError, NsyncError, TransportError
+from nsync.errors import ConfigError, NsyncError, TransportError, some_of
 from nsync.records.relations import leading_on
 
 TOO_OLD = "runs an nsync that is too old for this client; ask its operator to upgrade"
+_BY_FUNCTION = "on_incomplete=print"
 
 
 class ServerTooOld(ConfigError):
@@ -69,3 +71,15 @@ class MembersBehind(TransportError):
 
 class DataSuspended(NsyncError):
     """Reports data that their publisher has suspended or withdrawn, unless they were allowed."""
+
+
+def require_whole(
+    gaps: Sequence[str], on_incomplete: Optional[Callable[[str], object]], how: str = _BY_FUNCTION
+) -> None:
+    """Raises DataIncomplete if there is a gap, unless `on_incomplete` accepts it. `how` tells the
+    user how to accept it."""
+    if on_incomplete is not None:
+        for gap in gaps:
+            on_incomplete(gap)
+    elif gaps:
+        raise DataIncomplete(f"{some_of(gaps)}. To take only what can be listed, add {how}", gaps)

@@ -18,20 +18,17 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Optional
+from collections.abc import Container, Iterable, Iterator, Mapping
+from typing import NamedTuple, Optional
 
-from nsync.client.reader.errors import DataIncomplete, DataNotFound
+from nsync.client.reader.errors import DataNotFound
+from nsync.client.reader.finder import Finder, warn_of_draft
 from nsync.client.reader.name_filter import IsWanted, NameFilter, every_name
 from nsync.client.reader.shapes import Json, did_of
 from nsync.common.wording import counted, printable
 from nsync.errors import some_of
-from nsync.records.citation import draft_sentence
 from nsync.records.file_lists import object_in, shortfall
 from nsync.records.relations import NEWER, newest_version, parts_of, related_of
-
-if TYPE_CHECKING:
-    from nsync.client.reader.reader import Reader
 
 _PARTS_BY_OPTION = (
     "add --with-parts to include them, or --without-parts to do without them (in Python, with_parts=True or"
@@ -39,32 +36,13 @@ _PARTS_BY_OPTION = (
 )
 _PARTS_BY_COMMAND = "'nsync files' includes them with --with-parts, and does without them with --without-parts"
 """The advice of a listing that has no such options itself."""
-_BY_FUNCTION = "on_incomplete=print"
 
 log = logging.getLogger("nsync.client")
 
 
-def require_whole(
-    gaps: Sequence[str], on_incomplete: Optional[Callable[[str], object]], how: str = _BY_FUNCTION
-) -> None:
-    """Raises DataIncomplete if there is a gap, unless `on_incomplete` accepts it. `how` tells the
-    user how to accept it."""
-    if on_incomplete is not None:
-        for gap in gaps:
-            on_incomplete(gap)
-    elif gaps:
-        raise DataIncomplete(f"{some_of(gaps)}. To take only what can be listed, add {how}", gaps)
-
-
-def warn_of_draft(record: Json) -> None:
-    """Logs a warning if the files of a draft are listed."""
-    if record.get("is_draft"):
-        log.warning(printable(draft_sentence(did_of(record))))
-
-
-def gaps_in(reader: Reader, record: Json, is_of_files: bool) -> list[str]:
+def gaps_in(finder: Finder, record: Json, is_of_files: bool) -> list[str]:
     """Returns the gaps in a listing of one record: of its files, or of what is directly in it."""
-    selection = Selection(reader, None if is_of_files else False, parts_advice=_PARTS_BY_COMMAND)
+    selection = Selection(finder, None if is_of_files else False, parts_advice=_PARTS_BY_COMMAND)
     list(selection.records([record]))
     return selection.gaps()
 
@@ -87,12 +65,12 @@ class Selection:
 
     def __init__(
         self,
-        reader: Reader,
+        finder: Finder,
         with_parts: Optional[bool] = None,
         is_wanted: IsWanted = every_name,
         parts_advice: str = _PARTS_BY_OPTION,
     ) -> None:
-        self._reader, self._with_parts, self._is_wanted = reader, with_parts, is_wanted
+        self._finder, self._with_parts, self._is_wanted = finder, with_parts, is_wanted
         self._parts_advice = parts_advice
         self._lacking: dict[str, None] = {}
         self._parts_left_out: list[str] = []
@@ -167,8 +145,8 @@ class Selection:
         self.note(record)
         if record["did_type"] != "CONTAINER" or "inner_parts" in record:
             return parts_of(record)
-        inside = self._reader._collections_in(record)
-        shared = list(self._reader._shared_records(inside.keys() - {did_of(record)}))
+        inside = self._finder.collections_in(record)
+        shared = list(self._finder.shared_records(inside.keys() - {did_of(record)}))
         for inner in shared:
             self.note(inner)
         parts = {_label(part): part for parent in (record, *shared) for part in parts_of(parent)}
@@ -180,7 +158,7 @@ class Selection:
             try:
                 if not (part.get("name") or part.get("doi")):
                     raise DataNotFound(_label(part))
-                yield self._reader._one_record(_label(part))
+                yield self._finder.one_record(_label(part))
             except DataNotFound:
                 gap = f"{did_of(parent)} is incomplete: its part {_label(part)} is not public here"
                 self._lacking[printable(gap)] = None
@@ -200,7 +178,7 @@ class Selection:
 
     def _note_left_out(self, parent: Json, parts: list[Json]) -> None:
         if parts and parent["did_type"] == "CONTAINER":  # its document may call its own datasets parts
-            inside = self._reader._collections_in(parent)
+            inside = self._finder.collections_in(parent)
             parts = [part for part in parts if _label(part) not in inside]
         if parts:
             has = f"{did_of(parent)} has {counted(len(parts), 'part')} ({_labels(parts)})"
