@@ -191,7 +191,7 @@ class Gossip:
         if link is None or not self._is_running:
             return False
         link.announced = sync_plan.merge_heads(link.announced, heads)[: messages.HEADS_MAX]
-        is_answering = link.exchange is not None and link.exchange.answered
+        is_answering = link.exchange is not None and link.exchange.outcome.answered
         if not (link.is_healthy or is_answering):
             return False
         link.told = sync_plan.merge_heads(link.told, heads)[: messages.HEADS_MAX]
@@ -248,8 +248,8 @@ class Gossip:
         """Returns all that is known of each peer, with wall times, for the database."""
         now_ms, now_wall_ms = monotonic_ms(), wall_ms()
         for link in self._links.values():
-            if link.exchange is not None and link.exchange.peer_heads is not None:
-                link.meter.note_heads(link.exchange.peer_heads, now_ms)
+            if link.exchange is not None and link.exchange.outcome.peer_heads is not None:
+                link.meter.note_heads(link.exchange.outcome.peer_heads, now_ms)
         return [link.meter.record(link.state, now_ms, now_wall_ms) for link in self._links.values()]
 
     def restore(self, records: Iterable[PeerRecord]) -> None:
@@ -354,13 +354,13 @@ class Gossip:
 
             # A successful pull alone says nothing new about what the peer has of the own log.
             if due.is_whole or due.has_published or error:
-                link.delivered = exchange.delivered
+                link.delivered = exchange.outcome.delivered
             if error or not link.is_healthy:  # before `note`, which forgets earlier failures
                 self.failed_s = time.monotonic()
             link.note(exchange, error, self._rng)
-            if exchange.postponed:
-                self._postpone(link, exchange.postponed, is_released=self._releases != releases_before)
-            return SyncReport(link.peer.name, exchange.pulled, exchange.pushed, error)
+            if exchange.outcome.postponed:
+                self._postpone(link, exchange.outcome.postponed, is_released=self._releases != releases_before)
+            return SyncReport(link.peer.name, exchange.outcome.pulled, exchange.outcome.pushed, error)
 
     async def _do_what_is_due(self, exchange: Exchange, due: DueWork, delivered: Optional[Sequence[Head]]) -> None:
         """Pushes what was published. Then runs a whole exchange if one is due, or if that push was
@@ -458,20 +458,22 @@ class PeerLink:
         """Notes how an exchange went. Logs when the peer begins to fail, and when it works
         again."""
         name, now_ms, before = self.peer.name, monotonic_ms(), self.state
-        if exchange.peer_heads is not None:
-            self.meter.note_heads(exchange.peer_heads, now_ms)
+        if exchange.outcome.peer_heads is not None:
+            self.meter.note_heads(exchange.outcome.peer_heads, now_ms)
             self.announced = self.told  # only what it has announced since this exchange began
-        state = before.answered(now_ms) if exchange.answered else before
+        state = before.answered(now_ms) if exchange.outcome.answered else before
         if error:
-            state = state.failed(now_ms, error, rng, silent=not exchange.answered, refusal=exchange.refusal)
-        elif exchange.answered:
+            state = state.failed(
+                now_ms, error, rng, silent=not exchange.outcome.answered, refusal=exchange.outcome.refusal
+            )
+        elif exchange.outcome.answered:
             state = state.succeeded(now_ms)
         self.state = state
         if error and state.failures == FAILURES_UNLOGGED + 1:
             logger.warning("peer %s: %s (%s; retrying until it succeeds)", name, error, _last_answer(before, now_ms))
         elif error:
             logger.debug("peer %s: %s (next try in %d ms)", name, error, state.pause_ms(now_ms))
-        elif before.since_ms is not None and exchange.answered and before.failures > FAILURES_UNLOGGED:
+        elif before.since_ms is not None and exchange.outcome.answered and before.failures > FAILURES_UNLOGGED:
             seconds = (now_ms - before.since_ms) // 1000
             logger.info("peer %s: recovered after %d failures in %d s", name, before.failures, seconds)
 
