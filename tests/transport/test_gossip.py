@@ -27,7 +27,7 @@ from nsync.signing import SigningKey
 from nsync.store.logs import progress
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.exchange import Peer
-from nsync.transport.gossip import RELAY_S_MAX, Gossip
+from nsync.transport.gossip import Gossip
 from nsync.transport.http.client import open_session
 from nsync.transport.http.request_checks import PEER_REQUESTS_MAX
 from nsync.transport.peer_clocks import CLOCK_HEADER
@@ -35,6 +35,7 @@ from nsync.transport.peer_state import Meter
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.messages import Roster
+from nsync.transport.relay import RELAY_S_MAX
 from tests.support.network.in_process import (
     AUTHORS,
     BEFORE_TIMERS_S,

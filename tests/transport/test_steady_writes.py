@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nsync.transport import gossip
+from nsync.transport import relay
 from nsync.transport.exchange import Exchange
 from nsync.transport.ports import AsyncLog
 from tests.support.network.in_process import MemoryLog, bare, converged, federation, on_a_loop
@@ -18,7 +18,7 @@ from tests.support.waiting import until
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     for name, seconds in (("RELAY_S_MAX", 0.01), ("RELAY_PAUSE_S_MIN", 0.1), ("RELAY_PAUSE_S_MAX", 0.4)):
-        monkeypatch.setattr(gossip, name, seconds)
+        monkeypatch.setattr(relay, name, seconds)
 
 
 def publish(node):

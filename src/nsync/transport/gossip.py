@@ -44,6 +44,7 @@ from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.protocol.messages import Roster
 from nsync.transport.pull_claims import CLAIM_MS, PullClaims
+from nsync.transport.relay import Relay
 
 logger = logging.getLogger("nsync.transport.gossip")
 
@@ -53,14 +54,6 @@ ASKED_PEERS_MAX = 3
 """How many peers one round of anti-entropy polls."""
 RELAY_PEERS_MAX = 4
 """With how many peers an instance has an exchange after it has stored segments of others."""
-RELAY_S_MAX = 0.5
-"""The longest delay before segments of others are passed on. Usually their author was faster,
-and the exchange costs one small round trip."""
-RELAY_PAUSE_S_MIN = 1.0
-"""The shortest time between two rounds of passing on."""
-RELAY_PAUSE_S_MAX = INTERVAL_S
-"""Up to which time that pause doubles while segments keep coming. Their authors push them to
-all whom they reach."""
 ROOM_S_MIN = 0.25
 """The shortest time between two attempts to store the same batch."""
 ROOM_S_MAX = 2.0
@@ -115,9 +108,7 @@ class Gossip:
         self._claims = PullClaims(self._count_healthy_peers, self._on_release)
         self._releases = 0
         """How often claims were released."""
-        self._relay_timer: Optional[asyncio.TimerHandle] = None
-        self._relayed_s = -math.inf
-        self._relay_pause_s = RELAY_PAUSE_S_MIN
+        self._relay = Relay(rng, interval_s, self._wake_random_peers)
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
@@ -147,7 +138,7 @@ class Gossip:
                 for task in tasks:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
-                for timer in (self._relay_timer, self._postponed_timer):
+                for timer in (self._relay.timer, self._postponed_timer):
                     if timer is not None:
                         timer.cancel()
 
@@ -167,18 +158,13 @@ class Gossip:
         """Notifies the peers that this instance has published new segments."""
         for link in self._links.values():
             link.has_published = True
-            if not self._others_write_steadily():
+            if not self._relay.others_write_steadily():
                 link.is_whole_due = True
             link.woken.set()
 
     def received(self) -> None:
         """Notifies some peers soon that segments of others were stored here."""
-        if self._relay_timer is None:
-            loop = asyncio.get_running_loop()
-            delay_s = max(self._rng.uniform(0, RELAY_S_MAX), self._relayed_s + self._relay_pause_s - loop.time())
-            longer_s = min(2 * self._relay_pause_s, RELAY_PAUSE_S_MAX)
-            self._relay_pause_s = longer_s if self._has_just_relayed() else RELAY_PAUSE_S_MIN
-            self._relay_timer = loop.call_later(delay_s, self._relay)
+        self._relay.schedule()
 
     def applied(self) -> None:
         """Notes that a waiting changeset was applied here, so there is room for more segments."""
@@ -275,20 +261,8 @@ class Gossip:
 
     # ---- when to exchange
 
-    def _others_write_steadily(self) -> bool:
-        """Tells whether segments keep coming. Anti-entropy, or else the rounds of passing on, then
-        compare the heads often enough."""
-        return self._relay_pause_s == RELAY_PAUSE_S_MAX and self._has_just_relayed()
-
-    def _has_just_relayed(self) -> bool:
-        return asyncio.get_running_loop().time() - self._relayed_s < 2 * self._relay_pause_s
-
-    def _relay(self) -> None:
+    def _wake_random_peers(self) -> None:
         """Starts exchanges with some random peers, to pass on the segments of others."""
-        is_left_out = self._others_write_steadily() and self._interval_s <= RELAY_PAUSE_S_MAX
-        self._relay_timer, self._relayed_s = None, asyncio.get_running_loop().time()
-        if is_left_out:  # anti-entropy comes as often
-            return
         for name in self._rng.sample(sorted(self._links), min(RELAY_PEERS_MAX, len(self._links))):
             self._links[name].want_exchange()
 
