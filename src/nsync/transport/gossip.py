@@ -1,21 +1,32 @@
-"""Keeps this instance and its peers in sync. Each peer has a task of its own, so a slow one delays
-nobody.
+"""Keeps this instance and its peers in sync. This module decides when to exchange with whom, and
+`exchange` does the exchange.
 
-The task of a healthy peer begins an exchange when an event wakes it. The task of a failing peer
-begins one when its back-off ends. These are the events:
+At atlas, each peer has a task of its own, so a slow one delays nobody. The task for cms repeats:
 
-    own new segments     wake(): a push to all peers at once, and then an exchange with each; only
-                         the push while others write steadily
-    others' segments     received(): soon an exchange with RELAY_PEERS_MAX random peers, for those
-                         that the author cannot reach; left to anti-entropy while they keep coming
-    a peer notifies      told(): pulls what is missing from this peer, unless another one is already
-                         asked for it (transport.pull_claims)
-    anti-entropy         about every `interval_s`: an exchange with the next ASKED_PEERS_MAX peers
-                         of a shuffled list. It repairs everything that was missed, and its cost
-                         does not grow with the number of peers
+1. Take the `DueWork` that events have noted for cms, and leave an empty one in its place. So
+   several events during one exchange cause exactly one more.
+2. Do that work in a new `Exchange`.
+3. Note its outcome in the `PeerLink` of cms.
+4. If it went well, wait for the next event. If it failed, wait for the end of the back-off
+   (`peer_state`), after which a whole exchange is due.
 
-Several events during one exchange cause one more exchange. `status()` returns what happened. The
-log has a line when a peer begins to fail and when it works again, not for each failure.
+The events only note work and wake the tasks. They send nothing themselves:
+
+    atlas has published    wake(): a push to all peers at once, and then a whole exchange with each;
+                           only the push while others write steadily
+    atlas has stored       received(): soon a whole exchange with RELAY_PEERS_MAX random peers, for
+    segments of others     those that the author cannot reach (`relay`)
+    cms announces heads    told(): a pull of them from cms. If belle2 is already asked for that log,
+                           they are *postponed* until its claim is released (`pull_claims`)
+    anti-entropy           about every `interval_s`: a whole exchange with the next ASKED_PEERS_MAX
+                           peers of a shuffled list. It repairs everything that was missed, and its
+                           cost does not grow with the number of peers
+
+So the state has three lives. A `DueWork` lasts from the beginning of one exchange to that of the
+next, an `Exchange` for one attempt, and a `PeerLink` as long as the `Gossip`. That knows one
+charter; for another one, its owner makes a new `Gossip`, and `restore` takes over the stored
+records. `status()` returns how the peers are. The log has a line when a peer begins to fail and
+when it works again, not for each failure.
 
 Make and use `Gossip` on one event loop. From another thread, call
 `loop.call_soon_threadsafe(gossip.wake)`.
@@ -30,6 +41,7 @@ import random
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from typing import Callable, NamedTuple, Optional
 
 from nsync.common.clocks import monotonic_ms, wait_for_event, wall_ms
@@ -37,7 +49,7 @@ from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerStatusReport, WithdrawnHoldings
 from nsync.errors import NsyncError
 from nsync.store.peers.peer_record import PeerRecord
-from nsync.transport.exchange import Exchange, Peer
+from nsync.transport.exchange import Exchange, Outcome, Peer
 from nsync.transport.peer_clocks import median_ahead_ms
 from nsync.transport.peer_state import Meter, PeerState
 from nsync.transport.ports import AsyncLog
@@ -104,17 +116,19 @@ class Gossip:
         peers = [instance for instance in charter.instances if instance.name != me.name and not instance.is_closed]
         self._links = {peer.name: PeerLink(peer) for peer in peers}
         self.meters = {name: link.meter for name, link in self._links.items()}
-        self._is_running = False
-        self._claims = PullClaims(self._count_healthy_peers, self._on_release)
-        self._releases = 0
-        """How often claims were released."""
         self._relay = Relay(rng, interval_s, self._wake_random_peers)
+        self._claims = PullClaims(self._count_healthy_peers, self._ask_for_postponed)
+        self._is_running = False
+        """Whether the peers have their tasks, without which no event leads to an exchange."""
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
+        """Asks for the postponed heads if no claim is released in time."""
         self._applied = asyncio.Event()
+        """Wakes the pulls that wait for room."""
         self.all_met = asyncio.Event()
         """Is set when every peer was polled once since `run` or `meet_again`, with or without an
         answer."""
         self._unmet = set(self._links)
+        """The peers that `all_met` still waits for. `meet_again` replaces the set."""
         self.failed_s = -math.inf
         """When a peer was last failing (`time.monotonic`), however briefly."""
         self.status_report: Optional[PeerStatusReport] = None
@@ -147,7 +161,7 @@ class Gossip:
         self._claims.end_pauses()
         async with self._connect() as make_client:
             for link in self._links.values():
-                link.is_whole_due = True
+                link.due.is_whole = True
             return await asyncio.gather(
                 *(self._exchange(link, make_client(link.peer, link.meter)) for link in self._links.values())
             )
@@ -157,9 +171,9 @@ class Gossip:
     def wake(self) -> None:
         """Notifies the peers that this instance has published new segments."""
         for link in self._links.values():
-            link.has_published = True
+            link.due.has_published = True
             if not self._relay.others_write_steadily():
-                link.is_whole_due = True
+                link.due.is_whole = True
             link.woken.set()
 
     def received(self) -> None:
@@ -177,10 +191,10 @@ class Gossip:
         if link is None or not self._is_running:
             return False
         link.announced = sync_plan.merge_heads(link.announced, heads)[: messages.HEADS_MAX]
-        is_answering = link.exchange is not None and link.exchange.outcome.answered
+        is_answering = link.running is not None and link.running.answered
         if not (link.is_healthy or is_answering):
-            return False
-        link.told = sync_plan.merge_heads(link.told, heads)[: messages.HEADS_MAX]
+            return False  # a pull would probably fail, so the peer must push
+        link.due.told = sync_plan.merge_heads(link.due.told, heads)[: messages.HEADS_MAX]
         link.woken.set()
         return True
 
@@ -202,8 +216,8 @@ class Gossip:
             self._links[name].woken.set()
 
     def meet_again(self) -> None:
-        """Polls every peer now, also during its back-off. Until it has answered, it vouches for
-        nothing (R7.30)."""
+        """Polls every peer now, also during its back-off. Until it has answered, its heads do not
+        tell what is missing here (R7.30)."""
         self._unmet = set(self._links)
         self.all_met.clear()
         for name, link in self._links.items():
@@ -234,8 +248,9 @@ class Gossip:
         """Returns all that is known of each peer, with wall times, for the database."""
         now_ms, now_wall_ms = monotonic_ms(), wall_ms()
         for link in self._links.values():
-            if link.exchange is not None and link.exchange.outcome.peer_heads is not None:
-                link.meter.note_heads(link.exchange.outcome.peer_heads, now_ms)
+            # A pull can take long, and its progress is measured against these heads.
+            if link.running is not None and link.running.peer_heads is not None:
+                link.meter.note_heads(link.running.peer_heads, now_ms)
         return [link.meter.record(link.state, now_ms, now_wall_ms) for link in self._links.values()]
 
     def restore(self, records: Iterable[PeerRecord]) -> None:
@@ -273,15 +288,18 @@ class Gossip:
         while self._links:
             await asyncio.sleep(self._interval_s * self._rng.uniform(0.5, 1.5))
             for _ in range(min(ASKED_PEERS_MAX, len(self._links))):
-                shuffled = shuffled or self._rng.sample(sorted(self._links), len(self._links))
+                if not shuffled:
+                    shuffled = self._rng.sample(sorted(self._links), len(self._links))
                 self._links[shuffled.pop()].want_exchange()
 
     async def _keep_in_sync(self, link: PeerLink, client: Peer) -> None:
         """Runs the task of one peer: a whole exchange at once, and then another one whenever it is
         due."""
-        link.is_whole_due = True
+        link.due.is_whole = True
         while True:
-            unmet = self._unmet  # an exchange does not count for a `meet_again` during it
+            # Taken before the exchange. If `meet_again` replaces the set meanwhile, the peer stays
+            # in the new one, because its answer may be older than that call.
+            unmet = self._unmet
             await self._exchange(link, client)
             unmet.discard(link.peer.name)
             if not self._unmet:
@@ -293,7 +311,7 @@ class Gossip:
         pause_ms = link.state.pause_ms(monotonic_ms())
         if pause_ms:
             await wait_for_event(link.reset, pause_ms / 1000)
-            link.is_whole_due = True
+            link.due.is_whole = True
         else:
             await link.woken.wait()
 
@@ -312,10 +330,8 @@ class Gossip:
         failure is in the report, and begins a back-off."""
         async with link.busy:
             due = link.take_due()  # first, so that an event during the exchange causes another one
-            releases_before = self._releases
             exchange = Exchange(client, self.log, self._authors, self._claims, self._wait_for_room, link.meter.heads)
-
-            link.exchange = exchange
+            outcome = link.running = exchange.outcome
             error = ""
             try:
                 await self._do_what_is_due(exchange, due, link.delivered)
@@ -324,17 +340,17 @@ class Gossip:
             except Exception as failure:  # whatever the store raises must not end the gossip
                 logger.exception("exchange with %s failed here", client.name)
                 error = f"a failure here, not at the peer: {type(failure).__name__}: {failure}".partition("\n")[0]
-            link.exchange = None
+            link.running = None
 
             # A successful pull alone says nothing new about what the peer has of the own log.
             if due.is_whole or due.has_published or error:
-                link.delivered = exchange.outcome.delivered
+                link.delivered = outcome.delivered
             if error or not link.is_healthy:  # before `note`, which forgets earlier failures
                 self.failed_s = time.monotonic()
-            link.note(exchange, error, self._rng)
-            if exchange.outcome.postponed:
-                self._postpone(link, exchange.outcome.postponed, is_released=self._releases != releases_before)
-            return SyncReport(link.peer.name, exchange.outcome.pulled, exchange.outcome.pushed, error)
+            link.note(outcome, error, self._rng)
+            if outcome.postponed:  # after `note`, because only a healthy peer is asked again
+                self._postpone(link, outcome.postponed)
+            return SyncReport(link.peer.name, outcome.pulled, outcome.pushed, error)
 
     async def _do_what_is_due(self, exchange: Exchange, due: DueWork, delivered: Optional[Sequence[Head]]) -> None:
         """Pushes what was published. Then runs a whole exchange if one is due, or if that push was
@@ -346,22 +362,24 @@ class Gossip:
         if due.is_whole or not is_delivered:
             await exchange.run(own)
         else:
-            await exchange.fetch(due.heads)
+            await exchange.fetch([*due.told, *due.postponed])
 
-    def _postpone(self, link: PeerLink, heads: Sequence[Head], is_released: bool) -> None:
+    def _postpone(self, link: PeerLink, heads: Sequence[Head]) -> None:
         """Leaves `heads` to the peers that have claimed them. This peer is asked for them when a
         claim is released, or has lasted too long."""
-        link.postponed = heads
-        if is_released:
-            self._on_release()
-        elif self._postponed_timer is None or self._postponed_timer.when() < asyncio.get_running_loop().time():
-            self._postponed_timer = asyncio.get_running_loop().call_later(CLAIM_MS / 1000, self._on_release)
+        link.due.postponed = heads
+        loop = asyncio.get_running_loop()
+        if link.due.is_claim_released:  # during the exchange, so no further release need come
+            self._ask_for_postponed()
+        elif self._postponed_timer is None or self._postponed_timer.when() < loop.time():
+            self._postponed_timer = loop.call_later(CLAIM_MS / 1000, self._ask_for_postponed)
 
-    def _on_release(self) -> None:
-        """Asks the peers again for their postponed heads, because a claim was released."""
-        self._releases += 1
+    def _ask_for_postponed(self) -> None:
+        """Asks the peers again for their postponed heads, because a claim was released or may have
+        expired."""
         for name, link in self._links.items():
-            heads, link.postponed = link.postponed, ()
+            link.due.is_claim_released = True
+            heads, link.due.postponed = link.due.postponed, ()
             if heads:
                 self.told(name, heads)
 
@@ -370,17 +388,25 @@ class Gossip:
 
 
 FAILURES_UNLOGGED = 1
-"""How many failures in a row are not logged. A node is silent for a moment whenever documents
-of the federation change."""
+"""How many failures in a row are not logged. A node is silent for a moment whenever the
+charter or a manifest changes."""
 
 
-class DueWork(NamedTuple):
-    """Says what the next exchange with a peer has to do."""
+@dataclass
+class DueWork:
+    """What has happened since the last exchange with a peer began, and so what the next one has to
+    do. Events write into it, until that exchange takes it whole."""
 
-    is_whole: bool
-    has_published: bool
-    heads: Sequence[Head]
-    """The heads to pull, unless the exchange is a whole one."""
+    is_whole: bool = False
+    """Whether the heads must be compared. That includes pulling `told` and `postponed`."""
+    has_published: bool = False
+    """Whether this instance has published."""
+    told: Sequence[Head] = ()
+    """The heads that the peer has announced."""
+    postponed: Sequence[Head] = ()
+    """Heads of the peer that were left to other peers. They wake no task, unlike `told`."""
+    is_claim_released: bool = False
+    """Whether a claim was released, so that postponed heads may be free."""
 
 
 class PeerLink:
@@ -390,25 +416,19 @@ class PeerLink:
         self.peer = peer
         self.state = PeerState(peer.name)
         self.meter = Meter()
-        self.exchange: Optional[Exchange] = None
-        """The exchange that is running."""
-        self.busy = asyncio.Lock()
-        self.woken = asyncio.Event()
-        self.reset = asyncio.Event()
-        """Ends the back-off."""
-        self.is_whole_due = False
-        """Tells whether the next exchange is a whole one. Otherwise only what was published is
-        pushed, and `told` and `postponed` are pulled."""
-        self.has_published = False
-        """Tells whether this instance has published since the last exchange began."""
+        self.due = DueWork()
+        self.running: Optional[Outcome] = None
+        """What the running exchange has done so far; None between exchanges."""
         self.delivered: Optional[Sequence[Head]] = None
         """The heads of the own log that the peer is known to have."""
-        self.told: Sequence[Head] = ()
-        """The heads that the peer has announced since the last exchange."""
         self.announced: Sequence[Head] = ()
         """The heads that the peer has announced since it last reported all its heads."""
-        self.postponed: Sequence[Head] = ()
-        """Heads of the peer that were left to other peers."""
+        self.busy = asyncio.Lock()
+        """Keeps `Gossip.sync_once` and the peer's task from exchanging at the same time."""
+        self.woken = asyncio.Event()
+        """Ends the wait of a healthy peer."""
+        self.reset = asyncio.Event()
+        """Ends the back-off of a failing peer."""
 
     @property
     def is_healthy(self) -> bool:
@@ -416,38 +436,34 @@ class PeerLink:
 
     def want_exchange(self) -> None:
         """Wakes the peer's task for a whole exchange."""
-        self.is_whole_due = True
+        self.due.is_whole = True
         self.woken.set()
 
     def take_due(self) -> DueWork:
-        """Returns what the events since the last exchange ask for, and forgets them."""
-        due = DueWork(self.is_whole_due, self.has_published, [*self.told, *self.postponed])
-        self.is_whole_due = self.has_published = False
-        self.told = self.postponed = ()
+        """Returns what the events since the last exchange ask for, and begins a new `DueWork`."""
+        due, self.due = self.due, DueWork()
         self.woken.clear()
         self.reset.clear()
         return due
 
-    def note(self, exchange: Exchange, error: str, rng: random.Random) -> None:
+    def note(self, outcome: Outcome, error: str, rng: random.Random) -> None:
         """Notes how an exchange went. Logs when the peer begins to fail, and when it works
         again."""
         name, now_ms, before = self.peer.name, monotonic_ms(), self.state
-        if exchange.outcome.peer_heads is not None:
-            self.meter.note_heads(exchange.outcome.peer_heads, now_ms)
-            self.announced = self.told  # only what it has announced since this exchange began
-        state = before.answered(now_ms) if exchange.outcome.answered else before
+        if outcome.peer_heads is not None:
+            self.meter.note_heads(outcome.peer_heads, now_ms)
+            self.announced = self.due.told  # only what it has announced since this exchange began
+        state = before.answered(now_ms) if outcome.answered else before
         if error:
-            state = state.failed(
-                now_ms, error, rng, silent=not exchange.outcome.answered, refusal=exchange.outcome.refusal
-            )
-        elif exchange.outcome.answered:
+            state = state.failed(now_ms, error, rng, silent=not outcome.answered, refusal=outcome.refusal)
+        elif outcome.answered:
             state = state.succeeded(now_ms)
         self.state = state
         if error and state.failures == FAILURES_UNLOGGED + 1:
             logger.warning("peer %s: %s (%s; retrying until it succeeds)", name, error, _last_answer(before, now_ms))
         elif error:
             logger.debug("peer %s: %s (next try in %d ms)", name, error, state.pause_ms(now_ms))
-        elif before.since_ms is not None and exchange.outcome.answered and before.failures > FAILURES_UNLOGGED:
+        elif before.since_ms is not None and outcome.answered and before.failures > FAILURES_UNLOGGED:
             seconds = (now_ms - before.since_ms) // 1000
             logger.info("peer %s: recovered after %d failures in %d s", name, before.failures, seconds)
 
