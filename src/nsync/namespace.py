@@ -201,7 +201,7 @@ class Namespace:
         self._database.close()
 
     def __repr__(self) -> str:
-        state = ", closed" if self._database.closed.is_set() else ""
+        state = ", closed" if self._database.process.closed.is_set() else ""
         database = self.log.engine.url.set(query={})  # a URL hides its password, but not one in its query
         return f"<Namespace of {self.log.charter.name!r}, instance={self.instance!r}, database='{database}'{state}>"
 

@@ -10,7 +10,7 @@ import pytest
 import nsync
 from nsync import ConfigError, Namespace, SigningKey, TransportError, dataset, trial_charter
 from nsync.federation import admission
-from nsync.library.database import LibraryDatabase
+from nsync.library.guards import FederationCheck
 from nsync.testbed.layout import free_ports
 
 KEYS = {name: SigningKey.generate() for name in ("lab", "portal", "third")}
@@ -85,7 +85,7 @@ def test_a_log_that_an_earlier_release_has_broken_is_a_problem(store_url):
     keys = {name: KEYS[name] for name in ("lab", "portal")}
     charter = trial_charter(keys, {name: f"http://127.0.0.1:{port}" for name, port in zip(keys, free_ports(2))})
     for given, name in ((charter, "lab.o:old"), (THREE, "lab.o:new")):
-        unchecked = patch.object(LibraryDatabase, "_is_of_another_federation", return_value=False)
+        unchecked = patch.object(FederationCheck, "is_another", return_value=False)
         with unchecked, Namespace.open(store_url, given, KEYS["lab"]) as lab:
             lab.publish(dataset(name))
     with Namespace.open(store_url, charter, KEYS["lab"]) as lab:

@@ -135,7 +135,7 @@ class ChangeStream:
             left_s = self._left_s()
             if (change := self._after(self._look(left_s), left_s)) is not None:
                 return change
-            self._database.closed.wait(min(left_s, POLL_S))
+            self._database.process.closed.wait(min(left_s, POLL_S))
         raise StopIteration
 
     def __aiter__(self) -> ChangeStream:
@@ -168,7 +168,7 @@ class ChangeStream:
         self._has_ended = True
 
     def _is_over(self) -> bool:
-        return self._has_ended or self._database.closed.is_set()
+        return self._has_ended or self._database.process.closed.is_set()
 
     def _left_s(self) -> float:
         if self._end_s is None:
@@ -201,8 +201,8 @@ class ChangeStream:
             cursor, record = found
             self._cursor, self._end_s, self._looking = cursor, None, None
             return self._change(partial(self._database.read, wait_s=self._wait_s), cursor, record)
-        if self._database.gossip_failure is not None and not self._is_over():  # nothing more can come
-            raise self._database.gossip_failure
+        if self._database.process.gossip_failure is not None and not self._is_over():  # nothing more can come
+            raise self._database.process.gossip_failure
         if not left_s:
             self._has_ended = True
         return None

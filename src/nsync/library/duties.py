@@ -110,15 +110,15 @@ def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
     """Returns what `nsync status` at the peers asks of this instance."""
     instance = database.instance or ""
     found, me = (
-        database.federation_problems(tx) + clock_guard.stamp_problems(tx, instance),
+        database.federation.problems(tx) + clock_guard.stamp_problems(tx, instance),
         tx.charter.by_name(instance),
     )
     if me is not None and len(tx.branches.of(me.author)) > 1:
         found.append(
             "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"
         )
-    if database.gossip_failure is not None:
-        found.append(f"the gossip has ended: {database.gossip_failure}")
+    if database.process.gossip_failure is not None:
+        found.append(f"the gossip has ended: {database.process.gossip_failure}")
     for peer in peer_table.load(tx.connection):
         if peer.refusal:
             found.append(peer.refusal)

@@ -106,7 +106,7 @@ class Gossiping:
         self._start()
         with self._ending_on_error():
             self._started.result()
-        self._database.gossip = self
+        self._database.process.gossip = self
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -120,7 +120,7 @@ class Gossiping:
         self._start()
         async with self._ending_on_cancellation():
             await outcome_of(self._started)
-        self._database.gossip = self
+        self._database.process.gossip = self
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -157,16 +157,16 @@ class Gossiping:
             raise
 
     def _give_up(self) -> None:
-        if self._database.gossip is self:
-            self._database.gossip = None
+        if self._database.process.gossip is self:
+            self._database.process.gossip = None
             LOG.warning("the gossip was stopped before its last exchange, so peers may lack what was published here")
         with suppress(InvalidStateError):
             self._given_up.set_result(None)
 
     def _finish(self) -> None:
         self._thread.join()
-        failure = self._database.gossip_failure
-        self._database.gossip = self._database.gossip_failure = None
+        failure = self._database.process.gossip_failure
+        self._database.process.gossip = self._database.process.gossip_failure = None
         if failure is not None:
             raise failure
 
@@ -177,7 +177,7 @@ class Gossiping:
         if self._request(answer):
             wait([answer, self._ended], return_when=FIRST_COMPLETED)
         if not answer.done():
-            raise self._database.gossip_failure or ConfigError(
+            raise self._database.process.gossip_failure or ConfigError(
                 "the gossip runs only within 'with namespace.gossip() as gossip:'"
             )
         return answer.result()
@@ -203,7 +203,7 @@ class Gossiping:
         except Exception as error:
             if self._started.done():
                 LOG.error("the gossip has ended: %s", error, exc_info=not isinstance(error, NsyncError))
-                self._database.gossip_failure = error
+                self._database.process.gossip_failure = error
             else:
                 self._started.set_exception(error)
         finally:
@@ -292,7 +292,7 @@ class _Session:
         """Runs until `serve` returns. Raises CharterChanged, and ConfigError if it cannot
         listen."""
         listener = await self._listen()
-        self._database.on_published = partial(asyncio.get_running_loop().call_soon_threadsafe, self._woken.set)
+        self._database.process.on_published = partial(asyncio.get_running_loop().call_soon_threadsafe, self._woken.set)
         tasks = [
             asyncio.ensure_future(work)
             for work in (self._gossip.run(), self._peer_table.run(), self._clone_check.run())
@@ -306,7 +306,7 @@ class _Session:
             for task in ended:
                 task.result()  # raises the error that has ended it
         finally:
-            self._database.on_published = None
+            self._database.process.on_published = None
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

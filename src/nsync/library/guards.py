@@ -13,10 +13,11 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.core.charter.charter import Charter
 from nsync.errors import ConfigError, TransportError
-from nsync.store import documents, followed, migrations
+from nsync.store import documents, federation_id, followed, migrations
 from nsync.store.migrations import rights
 from nsync.store.sql import engines
 from nsync.store.sql.stand_alone import AFTER_FORK
+from nsync.store.transaction import Transaction
 
 BESIDE_RUCIO = (
     "this is the database of a Rucio, where only nsync's node writes the namespace. Make the change with Rucio's own"
@@ -78,6 +79,44 @@ def followed_instance(connection: Connection) -> tuple[str, Charter]:
     if instance is None:
         raise ConfigError(f"set '[nsync] followed = true' in the rucio.cfg of {database}, and restart its node")
     return instance, documents.in_effect(connection) or documents.newest(connection)
+
+
+# ---- federations
+
+
+class FederationCheck:
+    """Checks that a database has the logs of the federation with whose charter it was opened. Make
+    one for each opening."""
+
+    def __init__(self, federation: bytes) -> None:
+        self._federation = federation
+        self.has_own_logs = False
+        """Whether the first segment was found, and is of this federation. That settles it, whereas
+        another process may still give an empty database to another federation."""
+        self._has_mixed_logs: Optional[bool] = None
+        """None until it is asked. It is read once, since this release mixes no logs."""
+
+    def is_another(self, tx: Transaction) -> bool:
+        """Tells whether the logs, or the charter in effect, are of another federation."""
+        if not self.has_own_logs:
+            of_logs = federation_id.stored(tx.connection)
+            if of_logs not in (None, self._federation) or tx.charter.federation != self._federation:
+                return True
+            self.has_own_logs = of_logs is not None
+        return False
+
+    def require_own(self, tx: Transaction) -> None:
+        """Raises ConfigError if `is_another`."""
+        if self.is_another(tx):
+            raise ConfigError(f"nothing is written: {OF_ANOTHER_FEDERATION}")
+
+    def problems(self, tx: Transaction) -> list[str]:
+        """Says whether the logs are, wholly or in part, those of another federation."""
+        if self._has_mixed_logs is None:
+            self._has_mixed_logs = federation_id.are_mixed(tx.connection)
+        if self._has_mixed_logs:
+            return [OF_TWO_FEDERATIONS]
+        return [OF_ANOTHER_FEDERATION] if self.is_another(tx) else []
 
 
 # ---- forks

@@ -28,7 +28,7 @@ from nsync.transport import clone_check
 def rotate(database: LibraryDatabase, new_gossip: Callable[[], Gossiping]) -> None:
     """Lists a new key, revokes the old ones, and signs with the new one from now on. Raises
     ConfigError, and TransportError if a peer does not answer."""
-    if database.directory is None or database.gossip is not None:
+    if database.directory is None or database.process.gossip is not None:
         raise ConfigError("only a namespace of Namespace.found or join can rotate its key, and not while it gossips")
     files = files_in(database.directory)
     try:
