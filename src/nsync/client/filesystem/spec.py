@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import errno
+import inspect
 import io
 import logging
 import os
 import re
 import shutil
-import sys
 import traceback
 import uuid
 from collections.abc import Iterator, Sequence
@@ -130,7 +130,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         except Exception:
             # A cache turns each error into False, and the program would skip the file. After True
             # it opens the file, and gets the error.
-            if self._cache_is_in(AbstractFileSystem.exists, AbstractFileSystem.isfile):
+            if self._wrapper_is_in(AbstractFileSystem.exists, AbstractFileSystem.isfile):
                 return {"name": self._strip_protocol(path), "type": "file", "size": None}
             raise
         return tree_info(self._strip_protocol(path), entry) if self._in_tree(path) else entry.info()
@@ -171,7 +171,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def ls(self, path: str, detail: bool = True, **options: Any) -> Union[list[Json], list[str]]:
         """Lists a folder of a tree, or all files of a collection by their DIDs."""
-        if frame := self._cache_is_in(AbstractFileSystem.info):
+        if frame := self._wrapper_is_in(AbstractFileSystem.info):
             # A cache lists the folder to find one file, which may be known while others are not.
             wanted = frame.f_locals["path"]
             entries = [{**self.info(wanted), "name": wanted}]
@@ -240,10 +240,10 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
         """Returns the bytes of a file, or of several by their paths. Only absent ones are omitted.
 
-        A mapper asks for errors to be returned. Then it drops them, or Zarr 2 fills in NaN.
-        `fsspec.get_mapper` takes no other class of mapper, so it is recognised as the caller.
+        A mapper asks for errors to be returned. Then it drops them, or Zarr 2 fills in NaN. So a
+        mapper gets them raised.
         """
-        is_for_mapper = sys._getframe(1).f_code is FSMap.getitems.__code__
+        is_for_mapper = on_error == "return" and self._wrapper_is_in(FSMap.getitems) is not None
         results = super().cat(path, recursive, "raise" if on_error == "raise" else "return", **options)
         if not isinstance(results, dict) or (on_error == "return" and not is_for_mapper):
             return results
@@ -350,11 +350,23 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         key = (os.getpid(), self._options)  # a child must not use its parent's connections
         return _connected.get(key) or _connected.setdefault(key, _connect(self._options))
 
-    def _cache_is_in(self, *methods: Callable[..., Any]) -> Optional[FrameType]:
-        """Returns the running call of one of fsspec's `methods` on a cache over this file system.
-        Its caches use these in place of ours, and take no other class."""
+    def _wrapper_is_in(self, *methods: Callable[..., Any]) -> Optional[FrameType]:
+        """Returns the running call of one of fsspec's `methods`, on a mapper or a cache over this
+        file system.
+
+        Nothing else in nsync reads the call stack. Here it must, since these methods would make
+        existing data look absent, and no subclass can replace them: `fsspec.get_mapper(url)` makes
+        an `FSMap` without calling our `get_mapper`, and a cache takes the others from
+        `AbstractFileSystem`. Their calls look like those of a program, so the only other way is to
+        give all programs the same answer, and that is worse:
+
+        method              its fault                   what all programs would get instead
+        FSMap.getitems      drops a failed file         an error, despite on_error="return"
+        exists, isfile      say False after a failure   an invented file from `info`, and no error
+        info                lists the file's folder     a part of an incomplete record from `ls`
+        """
         codes = [method.__code__ for method in methods]
-        for frame, _ in traceback.walk_stack(sys._getframe()):
+        for frame, _ in traceback.walk_stack(inspect.currentframe()):
             if frame.f_code in codes and getattr(frame.f_locals["self"], "fs", None) is self:
                 return frame
         return None
