@@ -41,6 +41,61 @@ def test_what_all_commands_share_is_declared_once(pattern: str, home: str) -> No
     assert found == {home}
 
 
+_OF_ROWS = {"_asdict", "_field_defaults", "_fields", "_make", "_mapping", "_replace"}
+"""Public members of named tuples and of SQLAlchemy's rows, whose underscore avoids field names."""
+_OF_LIBRARIES = {
+    # Rucio's client has no public way to read a renewed token, or to ask a path that it lacks.
+    "client/credentials.py": {"_BaseClient__read_token"},
+    "client/reader/own_server.py": {"_get_exception", "_send_request"},
+    # Rucio tells in no other way which function makes the paths of an RSE.
+    "rucio_access/tables/paths.py": {"_DEFAULT_LFN2PFN", "_get_default_algorithm", "_get_one_algorithm"},
+    # A forked child must end as a program does, and must not use its parent's connections.
+    "testbed/programs/warm.py": {"_ENGINE", "_MAKER", "_run_exitfuncs", "_shutdown"},
+}
+"""The private members of other libraries that nsync cannot do without."""
+_MAY_BE_FOREIGN = re.compile(r"\.(?<!self\.)_(?!_|replace\b|asdict\b)|import (\([^)]*|.*)\b_[A-Za-z]")
+"""Spares the parsing of most modules."""
+
+
+def _foreign_private_names(module: ast.Module) -> set[str]:
+    """Returns the private names that a module imports, or uses without defining them. A class may
+    use what it inherits."""
+    defined, used, imported = set(), set(), set()
+    for node in ast.walk(module):
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)):
+            defined.add(node.name)
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            defined.add(node.id)
+        elif isinstance(node, ast.ImportFrom):
+            imported.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.Attribute):
+            owner = node.value.func if isinstance(node.value, ast.Call) else node.value
+            if getattr(owner, "id", None) not in ("self", "cls", "super", "os"):  # `os._exit` is public
+                used.add(node.attr)
+            elif isinstance(node.ctx, ast.Store):
+                defined.add(node.attr)
+    return {name for name in (used - defined - _OF_ROWS) | imported if name[0] == "_" and not name.endswith("__")}
+
+
+def test_no_module_uses_the_private_members_of_another() -> None:
+    """If this fails, give the member a public name. For a public class, hand over its inner object
+    instead, as `finder_of` does."""
+    found = {}
+    for path in SOURCE.rglob("*.py"):
+        text = path.read_text(encoding="utf-8")
+        if _MAY_BE_FOREIGN.search(text) and (names := _foreign_private_names(ast.parse(text))):
+            found[path.relative_to(SOURCE).as_posix()] = names
+    assert found == _OF_LIBRARIES
+
+
+def test_only_the_file_system_reads_the_call_stack_and_nothing_parses_source() -> None:
+    pattern = re.compile(
+        r"_getframe|currentframe|(walk|extract)_stack|inspect\.stack|\.f_back|(?m:^(import|from) ast\b)"
+    )
+    found = [path for path in SOURCE.rglob("*.py") if pattern.search(path.read_text(encoding="utf-8"))]
+    assert found == [SOURCE / "client/filesystem/spec.py"]
+
+
 def test_examples_import_only_public_packages() -> None:
     for path in sorted((ROOT / "examples").glob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):

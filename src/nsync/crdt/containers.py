@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any, Callable, ClassVar, Generic, Optional, TypeVar, Union
 from weakref import WeakValueDictionary
 
-from nsync.crdt.delta import MAP, SET, Delta, decode
+from nsync.crdt.delta import MAP, SET, Delta, contents_of, decode
 from nsync.crdt.state import State, Values
 from nsync.crdt.values import plain_key, plain_keys, read_value, stored_value, stored_values
 
@@ -98,7 +98,7 @@ class Mergeable(Generic[K]):
         if isinstance(other, (bytes, bytearray, memoryview)):
             kind, logs = decode(bytes(other))
         elif isinstance(other, Delta):
-            kind, logs = other._kind, other._logs
+            kind, logs = contents_of(other)
         else:
             raise TypeError(f"merge takes another copy, a Delta or its bytes, not {type(other).__name__}")
         if kind != self._KIND:

@@ -87,6 +87,11 @@ class Delta:
         return cls(*decode(data))
 
 
+def contents_of(delta: Delta) -> tuple[str, tuple[Log, ...]]:
+    """Returns the kind and the logs of a delta. It is no method, since those are all public."""
+    return delta._kind, delta._logs
+
+
 def decode(data: bytes) -> tuple[str, tuple[Log, ...]]:
     """Returns the kind and the logs in the bytes of a delta. Raises ProtocolError."""
     body, checksum = data[:-CHECKSUM_BYTES], data[-CHECKSUM_BYTES:]

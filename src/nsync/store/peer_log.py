@@ -205,3 +205,9 @@ def require_charter(connection: Connection, charter: Charter) -> None:
     write by the rules of the old one."""
     if not documents.is_in_effect(connection, charter):
         raise CharterChanged("the membership of the federation has just changed; try again")
+
+
+def set_guard(log: PeerLog, guard: Callable[[bool], AbstractContextManager[None]]) -> None:
+    """Lets `guard` surround each use of a log's database. It is no method, since those are all
+    public."""
+    log._guard = guard

@@ -150,6 +150,7 @@ def _run(program: Callable[[], object]) -> None:
         if ended.code and not isinstance(ended.code, int):
             raise  # Python prints it
         code = int(ended.code or 0)
+    # Python has no public way to do what it does at the end of a program.
     threading._shutdown()  # type: ignore[attr-defined]  # this waits for the other threads
     atexit._run_exitfuncs()
     for stream in (sys.stdout, sys.stderr):
@@ -167,7 +168,7 @@ def _begin(command: Sequence[str]) -> Callable[[], object]:
     clean_cached_config()
     if "rucio.db.sqla.session" in sys.modules:
         session: Any = sys.modules["rucio.db.sqla.session"]
-        session._ENGINE = session._MAKER = None
+        session._ENGINE = session._MAKER = None  # Rucio has no public way to forget its database
     importlib.reload(failpoints)
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(line_buffering=True)  # type: ignore[union-attr]
