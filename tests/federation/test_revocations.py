@@ -143,7 +143,7 @@ def test_a_host_with_the_revoked_key_does_not_list_it_again(theft: Theft) -> Non
 def test_no_unknown_position_gets_into_the_charter(theft: Theft) -> None:
     theft.mistype()
     theft.shown(amendments.charter_with(theft.known, [amendments.leaving(theft.known, "cms", {})]))
-    assert "which is not applied here" in says(theft.atlas, "approve", "cms", "--yes", code=1)
+    assert "that position is not applied here" in says(theft.atlas, "approve", "cms", "--yes", code=1)
     exported = theft.atlas.home / "to_sign.json"
     assert "stays valid for ever" in says(theft.atlas, "charter", "expel", "cms", "--export", str(exported))
     assert MISTYPED.hash.hex() not in str(json.loads(exported.read_text())["to_sign"])

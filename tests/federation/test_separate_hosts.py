@@ -100,7 +100,7 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
 def test_a_site_that_uses_istape_decides_itself_whether_it_is_derived(member: Members) -> None:
     ska = member("ska")
     storage.set_attribute(ska, "istape", False, "DISK")
-    assert "Foreign RSEs get no attribute istape" in ska.says("init", *ska.described)
+    assert "RSEs of other members get no attribute istape" in ska.says("init", *ska.described)
     storage.set_attribute(ska, "istape", None, "DISK")
     ska.says("init", "--yes")
     assert "derive_istape" not in ska.config.read_text()

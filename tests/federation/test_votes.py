@@ -100,7 +100,7 @@ def test_an_heir_with_an_offline_key_is_recorded_and_keeps_its_vote_when_it_is_e
     bed.says(bed.cms, "charter", "roots", "atlas", "--root", NEW.public.hex(), "--heir")
     bed.roots(bed.cms, bed.new)
     assert "cms would hold 2 of 3 votes" in bed.says(bed.belle2, "approve", "atlas")
-    assert "held by its heir cms" in nsync(bed.cms, "charter", "show").stdout
+    assert "taken over by its heir cms" in nsync(bed.cms, "charter", "show").stdout
     assert "cms KEEPS the vote of atlas" in bed.says(bed.belle2, "charter", "expel", "cms")
     assert "cms KEEPS the vote of atlas" in bed.says(bed.atlas, "approve")
 

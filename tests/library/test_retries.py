@@ -93,7 +93,7 @@ def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cm
     quietly(cms, release())
     settle(atlas, cms)
     quietly(cms, nsync.detach(D, F))
-    with pytest.raises(NoEffect, match="no effect until the home publishes close"):
+    with pytest.raises(NoEffect, match="until the owner of the scope publishes close"):
         cms.publish(attach(D, F))
 
 
@@ -130,7 +130,7 @@ def test_a_retry_does_not_act_on_what_its_own_last_statements_did(atlas):
         atlas.publish(replace)
         assert content(atlas) == [F]
     for _ in range(2):
-        with pytest.warns(NoEffectWarning, match="no effect until the home publishes close"):
+        with pytest.warns(NoEffectWarning, match="until the owner of the scope publishes close"):
             atlas.publish(dataset(E), close(E), attach(E, F), strict=False)
         assert content(atlas, E) == []
     with pytest.raises(NoEffect):

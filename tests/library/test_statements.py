@@ -96,7 +96,7 @@ WITHOUT_EFFECT = {
         release("lhcb:f", "lhcb:d")
     ),
     "shows no atlas.o:typo(.*\n)+and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
-    "no effect until the home publishes close": [nsync.close(D), *release("atlas.o:g")],
+    "until the owner of the scope publishes close": [nsync.close(D), *release("atlas.o:g")],
     "shows no RSE TAPE of atlas": nsync.replica(F, "TAPE"),
     "shows no atlas.o:x": set_metadata("atlas.o:x", "a", 1),
     IDENTITY_RULE: file(F, 99),
@@ -104,7 +104,7 @@ WITHOUT_EFFECT = {
     TYPES_RULE: attach(C, F),
     REOPEN_RULE: [nsync.opendata(D, "PUBLIC"), nsync.reopen(D)],
     DOI_RULE: [nsync.opendata(did, doi="10.5072/a") for did in (C, D)],
-    "does not show this field": set_metadata(D, "events", 1),
+    "does not have this field": set_metadata(D, "events", 1),
     "removal of atlas.o:x: the namespace does not have it": nsync.remove("atlas.o:x"),
     "is not the home": nsync.grant("cms", "cms.o", "read"),
     "no manifest lists": nsync.grant("csm", "atlas.o", "read"),

@@ -127,7 +127,7 @@ def test_a_grantee_cancels_its_close_and_not_that_of_the_home(atlas, cms, is_clo
     with pytest.warns(nsync.NoEffectWarning) as told:
         cms.publish(nsync.close(D))
     advice = str(told[0].message).partition("To cancel it, publish ")[2]
-    with pytest.warns(nsync.NoEffectWarning, match="waits for the home"):
+    with pytest.warns(nsync.NoEffectWarning, match="waits for the owner"):
         cms.publish(eval(advice, {name: getattr(nsync, name) for name in ("Retract", "Attribute", "Did")}))
     atlas.pull(cms)
     atlas.publish(dataset(NEW))
@@ -197,9 +197,9 @@ def test_what_a_grantee_says_of_a_missing_did_does_not_pass_as_waiting_for_the_h
 def test_a_grantee_adds_to_open_data_by_reopening_them(atlas, cms):
     atlas.publish(release(1))
     cms.pull(atlas)
-    with pytest.raises(nsync.NoEffect, match="until the home publishes close"):
+    with pytest.raises(nsync.NoEffect, match="until the owner of the scope publishes close"):
         cms.publish(file(NEW, 1), attach(D, NEW), close(D))
-    with pytest.warns(NoEffectWarning, match=f"{NEW} in {D}: it waits for the home"):
+    with pytest.warns(NoEffectWarning, match=f"{NEW} in {D}: it waits for the owner"):
         cms.publish(nsync.reopen(D), file(NEW, 1), attach(D, NEW), close(D))
     atlas.pull(cms)
     atlas.publish(dataset(E))

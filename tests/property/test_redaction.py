@@ -409,7 +409,7 @@ def test_no_other_request_carries_an_order_along():
         admission.body[FIELD] = forged(federation, mark).plain()
         atlas.learn([signed(admission, [ROOTS["cms"]])])
         (request,) = requests.waiting(atlas.known)
-        assert "a version of its own" in request.obstacle
+        assert "a version of the charter of its own" in request.obstacle
 
 
 @pytest.mark.parametrize("value", [1, [], {"home": "atlas", "number": 1, "segments": [{"segment": "00"}]}])

@@ -445,7 +445,7 @@ def test_a_suspended_version_names_its_readable_files_and_only_naming_them_takes
     status = status_of(atlas, Did(*versions[1]))
     assert status.as_json()["still_public"] == [{"did": str(shared), "within": [str(versions[2])]}]
     (line,) = (line for line in texts.did_lines(status) if "readers still get" in line)
-    assert shlex.split(line.partition("at their home: ")[2]) == ["nsync", "did", "withdraw", str(shared)]
+    assert shlex.split(line.partition("their owner runs: ")[2]) == ["nsync", "did", "withdraw", str(shared)]
 
     taking_back = taking(atlas, Did(*versions[1]))
     plan = taking_back.confirm_deletion()

@@ -55,7 +55,7 @@ def conflict() -> None:
     "--verbose",
     "all_",
     is_flag=True,
-    help=f"List more than {LISTED_MAX} for each reason, and what only waits.",
+    help=f"List more than {LISTED_MAX} for each reason, and the rows that only wait for others.",
 )
 @json_option("Print everything as JSON.")
 def list_(all_: bool, json_: bool) -> None:
@@ -315,7 +315,10 @@ def _print_conflicts(unresolved: Unresolved, all_: bool) -> None:
 
 def _print_rule(conflict: OpenConflict, me: str) -> None:
     who = " or ".join(f"{name} (this instance)" if name == me else name for name in conflict.who)
-    click.echo(f"conflict: {conflict.conflict.rule}\n  who must act: {who or 'nobody; those who could have left'}")
+    click.echo(
+        f"conflict: {conflict.conflict.rule}\n  who must act: "
+        f"{who or 'nobody; the members that could resolve it have left'}"
+    )
 
 
 def _conflict_text(conflict: OpenConflict, verbose: bool = False) -> str:

@@ -72,7 +72,7 @@ def kept(did: Optional[str], json_: bool) -> None:
     """List the local copies that replication rules keep although another instance took the files
     out of their collections: all, or those of the file or collection DID.
 
-    A copy stays until the owner ends the rule, or until 'nsync did release'.
+    A copy stays until the rule's account ends the rule, or until 'nsync did release'.
 
     Exit codes: 0 done, 1 failed, 4 a listed copy may be the last one in the federation.
     """
@@ -141,7 +141,9 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool
         click.echo(f"files unlocked: {result.files}{last}. Rucio's judge removes their locks")
 
 
-@click.command(short_help="Look for the bytes of replicas that came back.", epilog=examples("nsync did confirm"))
+@click.command(
+    short_help="Look for the bytes of replicas whose rows were restored.", epilog=examples("nsync did confirm")
+)
 @click.option(
     "--tape",
     "tapes",
@@ -227,8 +229,8 @@ def withheld(json_: bool) -> None:
     reason, and what to do.
 
     They stay unchanged in this Rucio, and other members still show what was shared before. Private
-    metadata and drafts are not listed. A mistyped option that keeps all new data back is, and so
-    is the number of changes that the node has not read yet.
+    metadata and drafts are not listed. A mistyped option that withholds all new data is listed, and
+    so is the number of changes that the node has not read yet.
 
     Exit codes: 0 nothing is withheld, 1 failed, 4 something is.
     """

@@ -160,7 +160,7 @@ _STANDING_TEXTS = {
     "drift": "changed here, although they belong to other instances",
     "unheard": "changed here without a trigger",
     "unpublished": "not published yet",
-    "outruled": "waiting for their home, or lost in a conflict",
+    "outruled": "waiting for the owner of their scope, or lost in a conflict",
     "withheld": "withheld",
     "kept": "still here, although they left the namespace",
     "parked": "parked",

@@ -63,7 +63,7 @@ def add(
 ) -> None:
     """Give INSTANCE a permission in SCOPE.
 
-    The permission is read, write, publish or remove, or a single verb.
+    The permission is read, write, publish or remove, or a single kind of change, such as replica.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -156,7 +156,7 @@ def revoke(grant: str, json_: bool) -> None:
 @click.argument("verb", type=click.Choice(VERBS))
 @json_option()
 def test(instance: str, did: str, verb: str, json_: bool) -> None:
-    """Tell whether INSTANCE may do VERB with DID, and why.
+    """Tell whether INSTANCE may make the kind of change VERB to DID, and why.
 
     DID is SCOPE:NAME, or SCOPE.
 

@@ -54,7 +54,7 @@ def publish(drafts: tuple[str, ...], include: tuple[str, ...], dry_run: bool, ye
     A name with * is a pattern. It must match at least one draft or PUBLIC record. A record that is
     PUBLIC already stays as it is. If the command is interrupted, run it again.
 
-    A draft container is published with all that it holds, also with the drafts in it.
+    A draft container is published with all that it contains, also with the drafts in it.
 
     Each draft gets the same checks as with 'nsync upload --publish'. The command then shows a
     summary, and asks. If a draft changes after that summary, nothing is published.

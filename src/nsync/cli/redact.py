@@ -59,14 +59,15 @@ def redact(
     withdrawn or erased DID, all values are old. Names, columns, checksums and reasons stay in the
     logs, and your own rows are not changed.
 
-    The command lists the old values and the room that they need in the charter, and asks. More than
-    half of the members must then agree with 'nsync approve'. 'nsync did status' shows who has
-    removed the values.
+    The command lists the old values and the space that their redaction needs in the charter, and
+    asks. More than half of the members must then agree with 'nsync approve'. 'nsync did status'
+    shows who has removed the values.
 
     Your organisation has one redaction request at a time: a new one replaces the one that waits for
     votes. Late votes can still complete a request that is replaced or cancelled.
 
-    Exit codes: 0 done, 1 failed, 4 a concurrent value stays, or a redacted one is current again.
+    Exit codes: 0 done, 1 failed, 4 a value that was set without knowledge of the current one stays
+    in the logs, or a redacted one is current again.
     """
     dialogue = AskingOnStderr(terminal.yes)
     if cancel:
@@ -126,25 +127,40 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
         click.echo(f"the redaction of {counted(report.redacted, 'old value')} is approved:")
         for name, (state, why) in sorted(report.instances.items()):
             click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")
-        click.echo("this does not cover values that other members have only in their rows; their 'nsync status' does")
+        click.echo(
+            "this report covers the logs. If another member still has such a value in its Rucio, 'nsync status' "
+            "there says so"
+        )
     for field in map(quoted, report.repeated):
         click.echo(
             f"the CURRENT value of {field} repeats a redacted one; the owner of the DID must correct it, and run "
             "'nsync did redact' again"
         )
     for field in map(quoted, report.withheld):
-        click.echo(f"the row here has a withheld value in {field}, a redacted field; give it a harmless value in Rucio")
+        click.echo(
+            f"the redacted field {field} still has a withheld value in this Rucio, which may be private; give it a "
+            "harmless value in Rucio"
+        )
     # Until those are corrected, the further old value may be the correction.
     if remaining := [field for field in report.remaining if field not in (*report.repeated, *report.withheld)]:
         command = library.redacting.command_for([Attribute(did, field) for field in remaining])
         names = ", ".join(map(quoted, remaining))
-        click.echo(f"a further old value of {names} STAYS in the logs; the home runs: {printable(command)}")
+        click.echo(
+            f"a further old value of {names} STAYS in the logs; to remove it, the owner of the DID runs: "
+            f"{printable(command)}"
+        )
     for field in map(quoted, report.concurrent):
-        click.echo(f"a concurrent value of {field} STAYS in the logs; the home sets another value, and redacts again")
+        click.echo(
+            f"a concurrent value of {field} STAYS in the logs: it was set without knowledge of the current one. The "
+            "owner of the DID must set another value, and run 'nsync did redact' again"
+        )
     for field in (quoted(field) for field in report.in_rows if field not in report.withheld):
-        click.echo(f"the row here still has an old value in {field}; change or remove it in Rucio")
+        click.echo(f"this Rucio still has an old value in {field}; change or remove it in Rucio")
     for field in map(quoted, report.imported):
-        click.echo(f"the source of an import last had an old value in {field}; correct it there")
+        click.echo(
+            f"the source of an import last had an old value in {field}; correct it there, or the next import writes "
+            "it again"
+        )
     if report.is_erased:
         click.echo(f"{printable(str(did))} was erased, but members with a copy still have its old metadata.")
         click.echo(f"To remove that, its owner runs: nsync did withdraw {quote(str(did))}")

@@ -169,8 +169,8 @@ def _still_public(status: DidStatus) -> str:
         listing = f"nsync did status --json {shlex.quote(str(status.did))} | jq -r '.still_public[].did | @sh'"
         command = f"{listing} | xargs nsync did withdraw"
     return (
-        f"readers still get {len(files)} of its files through {some_of(records)}: {some_of(files, FILES_SHOWN)}"
-        f"\n  to take them back, also from there, run at their home: {command}"
+        f"readers still get {len(files)} of its files through {some_of(records)}: {some_of(files, FILES_SHOWN)}\n  to "
+        f"take them back, also from there, their owner runs: {command}"
     )
 
 

@@ -144,7 +144,8 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     FILES: without it, the draft loses its predecessor, and stores all files itself.
 
     Without FILES, the record keeps its files. A SUSPENDED record is corrected in that way, without
-    --publish, and stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
+    --publish, and stays SUSPENDED. With its unchanged folder, it also gets back the true names
+    (original paths) of its files, if they were lost.
 
     All is checked before anything is stored. Secrets, and pointers of Git LFS or git-annex, are
     always refused. Where data become public or shared, so are hidden files, links that leave the

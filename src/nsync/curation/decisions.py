@@ -55,7 +55,10 @@ def plan_merge(name: str) -> MergePlan:
 
 def merge(plan: MergePlan, dialogue: Dialogue) -> None:
     """Asks, and makes the private row the shared DID."""
-    dialogue.confirm(f"Merge your private {plan.twin.did} with the shared one? What leaves stays in the logs for ever.")
+    dialogue.confirm(
+        f"Merge your private {plan.twin.did} with the shared one? What this publishes of it stays in the logs of all "
+        "members for ever."
+    )
     bridge_of(config.read()).merge_twin(plan, wall_ms())
 
 
@@ -83,8 +86,8 @@ def restore(note: RemovalNote, dialogue: Dialogue) -> int:
         facts = operations.restorable(tx, note.record)
     if not facts:
         raise ConfigError(
-            f"{note.record} cannot be restored here, since what it lacks is withdrawn or belongs to another"
-            f" home; '{note.command('accept')}' ends the report"
+            f"{note.record} cannot be restored here, since what it lacks is withdrawn or belongs to another member; "
+            f"'{note.command('accept')}' ends the report"
         )
     dialogue.confirm(f"Publish {some_of(list(map(str, sorted(facts))))} again?")
     operations.restore_record(bridge.database, bridge.publisher, note.record, facts, wall_ms())

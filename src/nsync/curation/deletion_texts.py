@@ -91,14 +91,14 @@ def _left_to_do(plan: DeletionPlan, deleted: DeletedFiles) -> list[str]:
     if deleted.stopped:
         causes = [f"it has stopped, since {deleted.stopped}"]
     elif not causes:
-        causes = [f"content or replicas came after the question: {_some(deleted.remaining)}"]
+        causes = [f"content or replicas were added after you had confirmed: {_some(deleted.remaining)}"]
     # The reaper takes a dataset out of its containers with its first file, so that must be named.
     parents = deletion_plan.above(deleted.remaining, plan.choice.links).difference(deleted.remaining)
     begun = parents & deletion_plan.above(deleted.marked, plan.choice.links) & plan.choice.going
     again = _command("nsync did withdraw --delete-files", plan.choice.named | begun)
     lines = [
         f"{'; '.join(causes)}.",
-        f"Replicas are marked already of: {_some(deleted.marked) or 'no file'}. To continue, run:",
+        f"Replicas are already marked for deletion, of: {_some(deleted.marked) or 'no file'}. To continue, run:",
         f"    {again}",
     ]
     if spared := deleted.newly_spared:

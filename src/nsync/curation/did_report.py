@@ -259,7 +259,7 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     found = list(islice(waits.why(extent, causes if row is None else causes | OUTGOING), TOLD_MAX))
     is_only_in_doubt = all(wait.cause is Cause.UNRECEIVED for wait in found)  # nothing says that it exists
     if is_only_in_doubt and withdrawn.among(tx.connection, [did, *extent.above]):
-        return f"{beginning}: it, or a collection that holds it, is withdrawn; see 'nsync did withdrawn'"
+        return f"{beginning}: it, or a collection that contains it, is withdrawn; see 'nsync did withdrawn'"
     if row is not None and is_only_in_doubt and _is_meant_to_be_shared(tx, did, extent):
         found += list(waits.why(Extent([did], unpublished=[did]), OUTGOING))
     whose = "no member owns its scope" if home is None else f"its home is {home.name}"
@@ -271,10 +271,10 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     if row is not None and is_own:
         state = "SUSPENDED" if row.opendata == SUSPENDED else "DRAFT, or not open data,"
         return (
-            f"{beginning}: it is {state} in this Rucio, and was never shared. It is shared when it, or a collection"
-            " that holds it, is PUBLIC, or when its scope is in [nsync] shared_scopes"
+            f"{beginning}: it is {state} in this Rucio, and was never shared. It is shared when it, or a collection "
+            "that contains it, is PUBLIC, or when its scope is in [nsync] shared_scopes"
         )
-    ask = "" if is_own or home is None else f". Run this command at {home.name}: it says why the DID has not left"
+    ask = "" if is_own or home is None else f". Run this command at {home.name}: it says why the DID is not shared"
     return f"{beginning}; {whose}{ask}"
 
 

@@ -61,7 +61,7 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
                 extra.append(difference.fact)
         if scope is not None and not finder.compared and not any(finder.counts.values()):
             raise ConfigError(
-                f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
+                f"the catalogue has nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it has"
                 + hint(scope, names.scopes(tx.connection, settings.charter) - {scope})
             )
         counts, harmed = {standing: finder.counts[standing] for standing in STANDINGS}, bystanders_of(tx, extra)

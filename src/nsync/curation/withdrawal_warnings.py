@@ -53,8 +53,9 @@ def lost_dois(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
     for did, entry in sorted(tx.catalogue.outlines(dids).items()):
         if isinstance(entry, DidEntry) and entry.opendata and entry.doi:
             yield (
-                f"the DOI {printable(entry.doi)} of {did} loses its page. If the record is wrong but not secret,"
-                " retract it instead, which keeps its citation: see docs/user/citing.md#a-retracted-record"
+                f"the DOI {printable(entry.doi)} of {did} loses its page. If the record is wrong but not secret, "
+                "retract it instead (suspend it with a tombstone), which keeps its citation: see "
+                "docs/user/citing.md#a-retracted-record"
             )
 
 
@@ -108,7 +109,7 @@ def about_archives(tx: RucioTransaction, left: set[Did], links: Collection[Const
             elif tx.charter.is_home(tx.me, archive.scope):
                 yield f"{finding}; to withdraw it too, run: nsync did withdraw {quote(str(archive))}"
             else:
-                yield f"{finding}; ask its home to withdraw it"
+                yield f"{finding}; ask the member that owns the archive to withdraw it"
         elif archive in left and (needing := (inside & shared) - stored_files.safely_stored(tx, inside & shared)):
             yield f"others can no longer read {some_of(sorted(map(str, needing)))} from the archive {archive}"
 

@@ -148,9 +148,10 @@ def _require_one_line(
         admission = next((hash_ for hash_ in line if theirs.lines.versions[hash_].organisation(entry["name"])), None)
         if admission is not None and (invited.charter in line or admission not in at_first.lines.versions):
             raise ConfigError(
-                f"the charter has split into two lines, and only one admits {entry['name']}. This invitation is too"
-                " old to decide between them. The members see 'other-charter' in 'nsync status'. When they have agreed"
-                " on a line, ask for a new invitation, and run this command with it"
+                "the charter has split into two lines (competing series of versions), and only one admits "
+                f"{entry['name']}. This invitation is too old to decide between them. The members see 'other-charter' "
+                "in 'nsync status'. When they have agreed on a line, ask for a new invitation, and run this command "
+                "with it"
             )
 
 
@@ -160,8 +161,8 @@ def member_of(known: KnownDocuments, entry: dict[str, Any]) -> Optional[Organisa
     member = known.member(entry["name"])
     if member is not None and member.roots.isdisjoint(map(bytes.fromhex, entry["roots"])):
         raise ConfigError(
-            f"the federation has a member {entry['name']!r} with other root keys. If it is yours, give its root key"
-            " with --root. If you are its heir, wait until the members have approved your key. Otherwise choose"
-            " another name"
+            f"the federation has a member {entry['name']!r} with other root keys. If it is yours, give its root key "
+            "with --root. If you take it over as its heir, wait until the members have approved your key. Otherwise "
+            "choose another name"
         )
     return member

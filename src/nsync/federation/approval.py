@@ -49,7 +49,10 @@ def approve(
     changed = amendments.changed_in(charter, known) if order is None else {order.home}
     left_out = sorted(set(to_approve) - changed)
     for name in left_out:
-        dialogue.warn(f"the version that others have signed lacks {name}; approve it when that one is in effect")
+        dialogue.warn(
+            f"the version of the charter that others have signed lacks {name}; approve {name} when that version is in "
+            "effect"
+        )
 
     with get_engine().connect() as connection:
         proposals.review(connection, known, charter, dialogue)

@@ -159,7 +159,7 @@ def revoke(name: str, dialogue: Dialogue) -> RecordedGrant:
 
     bridge.publish_ops([encode_revoke(recorded.revoke) for recorded in (revoked, *duplicates)], wall_ms())
     for duplicate in duplicates:
-        dialogue.note(f"The equal grant {duplicate.name} of [nsync] mirrors is revoked too.")
+        dialogue.note(f"The equal grant {duplicate.name}, which the option [nsync] mirrors has made, is revoked too.")
     for text in _about_replicas(revoked.grant, remaining):
         dialogue.note(text)
     return revoked
@@ -176,7 +176,9 @@ def _about_replicas(revoked: Grant, remaining: Sequence[ListedGrant]) -> Iterato
         grant = other.recorded.grant
         if grant.to == to and grant.scope == scope and "replica" in grant.verbs:
             may_still_publish = True
-            origin = f", which [nsync] mirrors at {other.maintained_by} maintains" if other.maintained_by else ""
+            origin = (
+                f", which the option [nsync] mirrors at {other.maintained_by} maintains" if other.maintained_by else ""
+            )
             yield f"{to} may still publish replicas in {scope}, by the grant {other.recorded.name}{origin}."
     if not may_still_publish:
         yield (
@@ -184,7 +186,10 @@ def _about_replicas(revoked: Grant, remaining: Sequence[ListedGrant]) -> Iterato
             " them from the namespace now. They no longer count as copies."
         )
     if revoked == mirror_grants.grant_for(to, scope):
-        yield f"[nsync] mirrors does not renew this grant. To give it back: 'nsync grant add {to} {scope} replica'"
+        yield (
+            "The option [nsync] mirrors does not renew this grant. To give it back: "
+            f"'nsync grant add {to} {scope} replica'"
+        )
 
 
 def listing() -> list[ListedGrant]:

@@ -258,8 +258,9 @@ class _Keys:
             amendments.close_keys(entry, extra_ends)
         self._use_fresh_key()
         self._dialogue.note(
-            "Branches that this database has not signed have no effect, unless you named them with --keep. If one is "
-            "yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings it back"
+            "Changes that were signed with the old key outside this database have no effect, unless you named their "
+            "branch with --keep. If a branch is yours, as after a restore, 'nsync key rotate --keep SEQ:HASH' brings "
+            "it back"
         )
         self._warn_of_other_copies(fresh)
 
@@ -272,8 +273,8 @@ class _Keys:
         with self._engine.connect() as connection:
             if Branches(connection, known.charter()).of(new_author):
                 raise ConfigError(
-                    "the way back needs a key that has signed nothing yet; make one with 'nsync charter keygen FILE',"
-                    " and give that as --to"
+                    "to sign these changes again, nsync needs a key that has signed nothing yet; make one with "
+                    "'nsync charter keygen FILE', and give that as --to"
                 )
 
         entry = amendments.instance_entry(known, me.name, me.organisation)
@@ -336,8 +337,8 @@ class _Keys:
             files.take_place(self._fresh_file, self._key_file)
         except OSError as error:  # such as a file that is mounted by itself
             raise ConfigError(
-                f"{self._key_file} cannot be replaced: {error.strerror}. The new key {self._fresh_file} is listed; keep"
-                f" it, give it to the node, and run 'nsync key rotate --to {self._fresh_file}'"
+                f"{self._key_file} cannot be replaced: {error.strerror}. The new key {self._fresh_file} is in the "
+                f"manifest already; keep it, give it to the node, and run 'nsync key rotate --to {self._fresh_file}'"
             ) from error
         failpoint("key-replaced")
         self._dialogue.note(

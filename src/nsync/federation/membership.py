@@ -134,8 +134,9 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     known = _store_and_send(site, admission, admitting, signed)
     if not is_same_federation and theirs.charter().key_of(author_id(site.node_key().public)) is not None:
         dialogue.note(
-            f"This database lacks the earlier log of {site.desired.name}. The node fetches it, and all members may then"
-            " report 'branched-log'. To end that, run 'nsync key rotate' when the peers are up to date."
+            f"This database lacks the log that was signed earlier as {site.desired.name}. The node fetches it, and "
+            "all members may then report 'branched-log'. To end that, run 'nsync key rotate' when the peers are up "
+            "to date."
         )
     if not next_charter and _other_prefixes(known, site.desired):
         raise ConfigError(
@@ -162,9 +163,9 @@ def _first_documents(site: InstanceSetup, federation: Optional[str], organisatio
         site.dialogue.note(f"This founds a new federation. The keys in {site.files.directory} were used in {name!r}.")
     elif others := sorted(staying - {organisation["name"]}):
         site.dialogue.warn(
-            f"the same root key and options give the earlier federation {name!r} again, so nodes of"
-            f" {', '.join(others)} that still run will exchange data with this one. For a new federation, add"
-            f" --federation {quote(f'{name}-2')}"
+            f"the same root key and options found the earlier federation {name!r} again, so nodes of "
+            f"{', '.join(others)} that still run will exchange data with this one. For a new federation, add "
+            f"--federation {quote(f'{name}-2')}"
         )
     return founding.first_documents(federation, organisation, site.instance, after)
 
@@ -202,7 +203,10 @@ def _store_and_send(
     known = stored.save(site.engine, [*admitting, *signed], site.files.key, anchor)
     stored.record_key(site.engine, site.desired.name, site.node_key().public)
     if splits.unsettled_lines(known):
-        site.dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
+        site.dialogue.warn(
+            "the charter has split into competing lines of versions, and this invitation is too old to decide "
+            "between them; ask for a new one"
+        )
     with suppress(NsyncError):  # the node sends them too
         admission.send(known)
     return known
@@ -215,13 +219,13 @@ def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialog
     for member in mine.current_version().present:
         there = theirs.member(member.name)
         if there is None or there.has_left:
-            dialogue.warn(f"{member.name} is not a member on the line of this invitation")
+            dialogue.warn(f"{member.name} is not a member by the charter that this invitation names")
         elif there.roots != member.roots:
             roots = ", ".join(sorted(root.hex() for root in there.roots))
-            dialogue.warn(f"{member.name} has OTHER ROOT KEYS on the line of this invitation: {roots}")
+            dialogue.warn(f"{member.name} has OTHER ROOT KEYS by the charter that this invitation names: {roots}")
     dialogue.confirm(
-        f"Leave version {mine.charter().version} of the charter for version {theirs.charter().version} of another"
-        " line? You then trust the inviting member about who the members are."
+        f"Leave version {mine.charter().version} of the charter for version {theirs.charter().version} of another "
+        "line, which competes with yours? You then trust the inviting member about who the members are."
     )
 
 

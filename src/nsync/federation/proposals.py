@@ -23,8 +23,9 @@ def review(connection: Connection, known: KnownDocuments, charter: Document, dia
         if missing := branches.missing(author_id(key), sorted(set(ends) - set(closed_before.get(key, ())))):
             name = branches.charter.name_of(author_id(key))
             raise ConfigError(
-                f"this proposal ends the log of {name} at {missing[0].text()}, which is not applied here. Let the"
-                f" node catch up. If it never comes, run 'nsync charter expel {organisation_of(name)}' instead"
+                f"this proposal makes {missing[0].text()} the last valid position in the log of {name}, and that "
+                "position is not applied here. Let the node catch up. If it never arrives, run "
+                f"'nsync charter expel {organisation_of(name)}' instead"
             )
     for member, with_new_roots in roots.replacements(known, charter):
         dialogue.warn(roots.warning(member.name))

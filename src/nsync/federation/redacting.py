@@ -44,8 +44,8 @@ _OUT_OF_REACH = (
     "backups, downloads, or members that have left."
 )
 _LATE_VOTES = (
-    "Signatures stay valid, so late votes can still complete that request. All members then carry it out, and 'nsync "
-    "status' tells you. Ask the members not to approve it"
+    "The votes for that request stay valid, so late votes can still give it a majority. All members then carry it "
+    "out, and 'nsync status' tells you. Ask the members not to approve it"
 )
 VALUES_SHOWN_MAX, VALUE_CHARS_MAX = 20, 300
 """How many old values the home sees before it signs, and how much of each."""
@@ -249,8 +249,9 @@ def _require_own(tx: RucioTransaction, did: Did) -> None:
     if not tx.charter.is_home(tx.me, did.scope):
         home = tx.charter.home(did.scope)
         raise ConfigError(
-            f"only the home of a DID can redact it, and {did} belongs to {'no member' if home is None else home.name};"
-            " an heir runs this on its sidecar"
+            f"only the home of a DID can redact it, and {did} belongs to "
+            f"{'no member' if home is None else home.name}; if you have taken over its data as an heir, run this on "
+            "the sidecar that you have for them"
         )
 
 
@@ -291,8 +292,8 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
         )
     if plan.concurrent:
         yield (
-            f"a concurrent value STAYS in the logs, of {_some_of(plan.concurrent)}."
-            " First give the field another value in this Rucio, and then run this again"
+            f"a concurrent value STAYS in the logs, of {_some_of(plan.concurrent)}: it was set without knowledge of "
+            "the current one. First give the field another value in this Rucio, and then run this again"
         )
     if plan.repeated:
         yield (
@@ -300,7 +301,7 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
             "in the logs. The old value may be your correction. Correct the current one first"
         )
     if plan.in_rows:
-        yield f"your own rows keep their values, and still have an old one in {_some_of(plan.in_rows)}"
+        yield f"a redaction does not change your own Rucio, which still has an old value in {_some_of(plan.in_rows)}"
     if plan.unchanged and plan.order is not None:
         yield f"nothing is removed of {_some_of(plan.unchanged)}; to remove a current value, correct it in Rucio first"
     if plan.imported:
@@ -366,12 +367,12 @@ def report_of(tx: RucioTransaction, did: Did) -> Optional[RedactionReport]:
     repeated = returned_values.among(catalogue, known, found.covered)
     if repeated or found.waiting or found.remaining or found.covered.intersection(concurrent):
         left = "the current value repeats a redacted one" if repeated else "a further value is in the logs"
-        unfinished = RedactionState(NOT_YET, f"it has carried out what is approved, but {left}")
+        unfinished = RedactionState(NOT_YET, f"it has carried out the approved redaction, but {left}")
         states = {name: unfinished if state.state == DONE else state for name, state in states.items()}
     listed = withheld.of(tx.connection, [did])
     doubtful = coverage.withheld_in(found.covered, (row for row in listed if row.code == withheld.DOUBTFUL))
     if doubtful and states.get(tx.me.name) == RedactionState(DONE):
-        states[tx.me.name] = RedactionState(NOT_YET, "its row has a doubtful value in a redacted field")
+        states[tx.me.name] = RedactionState(NOT_YET, "its Rucio has a possibly private value in a redacted field")
     old = old_values.by_field(old_values.of(catalogue, [did]), found.covered)
     gone = {value.fingerprint for values in old.values() for value in values}
     gone -= returned_values.shown_fingerprints(catalogue, [did])

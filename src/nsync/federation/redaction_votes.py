@@ -60,10 +60,17 @@ def _listing(home: str, fields: Sequence[OldField]) -> str:
     lines = [f"These old values of {home} are removed from the logs of all members, for ever:"]
     for did, field, stated in islice(fields, FIELDS_SHOWN_MAX):
         more = f" and {len(stated) - TIMES_SHOWN_MAX} more" if len(stated) > TIMES_SHOWN_MAX else ""
-        lines.append(f"{quoted(did)}  {quoted(field)}  stated {', '.join(stated[:TIMES_SHOWN_MAX])}{more}")
+        lines.append(f"{quoted(did)}  {quoted(field)}  published {', '.join(stated[:TIMES_SHOWN_MAX])}{more}")
     if len(fields) > FIELDS_SHOWN_MAX:
         lines.append(f"and {counted(len(fields) - FIELDS_SHOWN_MAX, 'further field')}")
-    return "\n  ".join(lines) if fields else "The values are removed here already. New members need this vote."
+    return (
+        "\n  ".join(lines)
+        if fields
+        else (
+            "The values are removed here already. New members cannot get the redacted logs until this vote has a "
+            "majority."
+        )
+    )
 
 
 def old_fields(values: Iterable[OldValue]) -> list[OldField]:

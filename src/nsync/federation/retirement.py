@@ -273,7 +273,7 @@ def _retraction(tx: Transaction, key: SigningKey, rses: Sequence[Rse], ends: End
     for author, its_ends in ends.items():
         for end in its_ends:
             position = tx.branches.find(author, end)
-            assert position is not None, "the logs are applied to their ends"
+            assert position is not None, "the logs are applied completely"
             deps.append(Dep(author, end.seq, end.hash))
             stamps.append(tip_at(tx.connection, tx.branches.by_id, position).stamp)
     segments = build_changeset(

@@ -40,8 +40,8 @@ def by_author(charter: Charter, keys: Sequence[InstanceKey], positions: Iterable
             if author is None:
                 ends = "; ".join(str(end) for key in keys for end in branch_ends(connection, charter, key.author))
                 raise ConfigError(
-                    f"--keep {position.text()}: no segment of an old key ends there, and nothing was signed. Correct"
-                    f" it, or wait until a peer has sent it. The branches here: {ends or 'none'}"
+                    f"--keep {position.text()}: no segment in the log of an old key ends there, and nothing was "
+                    f"signed. Correct it, or wait until a peer has sent it. The branches here: {ends or 'none'}"
                 )
             grouped.setdefault(author, []).append(position)
     return grouped
@@ -83,8 +83,8 @@ def _to_drop_from(
         mistaken = [key for key in with_position if branches.missing(key.author, [position])]
         for key in mistaken or with_position:
             dialogue.note(
-                f"Every branch of the key {key.key.hex()} that does not lead to a remaining position loses its "
-                "effect. The key signed:"
+                f"What the key {key.key.hex()} has signed stays valid only up to the positions that remain in its "
+                "revocation. The key signed:"
             )
             for end in branch_ends(connection, charter, key.author):
                 dialogue.note(f"  {end}")

@@ -88,7 +88,11 @@ def _member(known: KnownDocuments, organisation: str) -> Organisation:
     member = known.member(organisation)
     if member is None:
         unknown = names.no_member(known.charter(), organisation)
-        raise ConfigError(unknown or f"{organisation} is admitted only on another line of the charter")
+        raise ConfigError(
+            unknown
+            or f"{organisation} is admitted only on another line of the charter, which competes with the one that this "
+            "node follows"
+        )
     if member.has_left:
         raise ConfigError(f"{organisation} has left the federation, or was expelled, so nobody can take it over")
     return member
@@ -218,8 +222,8 @@ def _after_theft(
         for manifest in by_id.values():
             dialogue.note(_described(manifest))
         raise ConfigError(
-            f"the thief may have signed some of these manifests of {member.name}. Find the last one that is right,"
-            " and run this command again with --stolen --trust ID"
+            f"whoever has stolen the root key may have signed some of these manifests of {member.name}. Find the last "
+            "one that is right, and run this command again with --stolen --trust ID"
         )
     if member.name == settings.me.organisation and settings.me.author not in manifest_body(by_id[trusted]).authors:
         raise ConfigError(

@@ -69,7 +69,7 @@ def save(
             documents.store(connection, documents.known(connection).anchored(anchor))
         saved = documents.known(connection)
         if len(saved):
-            federation_id.require(connection, saved.federation, "run 'nsync bridge remove --tables' to give them up")
+            federation_id.require(connection, saved.federation, "run 'nsync bridge remove --tables' to delete them")
         failpoint("documents-before-commit")
     failpoint("documents-after-commit")
     saved_charter.save(saved, key_file)

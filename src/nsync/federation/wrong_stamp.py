@@ -43,8 +43,8 @@ def find(settings: Settings, stolen: bool, dialogue: Dialogue) -> Optional[WayBa
     dialogue.note(f"{way.first}. The key is revoked from there on, and a new one signs these changes again")
     if others_ahead:
         dialogue.warn(
-            f"a wrong timestamp of {' and '.join(others_ahead)} is applied here, and the new key would inherit it. "
-            "Let them run this command first, or repeat it after them"
+            f"a wrong timestamp of {' and '.join(others_ahead)} is applied here, and the changes of the new key would "
+            "be dated after it. Let them run this command first, or repeat it after them"
         )
     return way
 

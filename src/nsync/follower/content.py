@@ -64,7 +64,7 @@ class ContentCheck:
         try:
             content = self._namespace.content(collection)
         except KeyError:
-            self.flaw = Flaw(f"{collection} has just left the namespace")
+            self.flaw = Flaw(f"{collection} has just left the shared namespace")
             content = iter(())
         all_links = select(Link.scope, Link.name, Link.child_scope, Link.child_name)
         for page in pages(content):
@@ -73,7 +73,10 @@ class ContentCheck:
             attached = {child_of(link) for link in links if did_of(link) == collection}
             for child, entry in page:
                 if not self._site.scopes.is_chosen(child.scope):
-                    self.flaw = Flaw(f"it holds {child}; add {child.scope} to {OPTION}", Code.NOT_CHOSEN)
+                    self.flaw = Flaw(
+                        f"it contains {child}, whose scope is not followed; add {child.scope} to {OPTION}",
+                        Code.NOT_CHOSEN,
+                    )
                     break
                 if child not in attached:
                     self.flaw = Flaw(f"{child} is missing in {collection}")

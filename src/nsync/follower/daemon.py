@@ -133,7 +133,7 @@ class _Daemon:
             worker_number, _workers, logger = heartbeat_handler.live()
             # Further daemons stand by. Safety does not depend on that: each round takes a lock.
             if worker_number > 0 and not self._once:
-                logger(logging.DEBUG, "another daemon follows for this VO")
+                logger(logging.DEBUG, "another nsync-follow is running for this VO")
                 return
             self._follower.tell_beside = partial(self._tell_beside, heartbeat_handler)
             try:
@@ -186,14 +186,18 @@ class _Daemon:
         METRICS.counter("dids.{vo}").labels(vo=vo).inc(report.dids_compared)
         self._tell_of_misfits(report.misfits, report.new_misfits, report.dids_suspended, logger)
         for did in report.bystanders:
-            logger(logging.WARNING, "the local collection %s may lose files, since foreign data have left", did)
+            logger(
+                logging.WARNING,
+                "the local collection %s may lose files, since data of other members in it are no longer shared",
+                did,
+            )
         if report.resolved_misfits:
-            logger(logging.INFO, "resolved misfits: %d", len(report.resolved_misfits))
+            logger(logging.INFO, "resolved problems: %d", len(report.resolved_misfits))
         if report.waits_for_sidecar and not report.has_more:
             logger(logging.WARNING, "waiting until the sidecar has caught up with its peers; its node must run")
         elif report.dids_compared or report.has_more:
             numbers = (report.dids_compared, len(report.misfits), lag_s)
-            logger(logging.INFO, "compared DIDs: %d; misfits: %d; lag: %d s; %s", *numbers, _next_work(report))
+            logger(logging.INFO, "compared DIDs: %d; not written: %d; lag: %d s; %s", *numbers, _next_work(report))
 
 
 def _next_work(report: Report) -> str:
@@ -202,7 +206,7 @@ def _next_work(report: Report) -> str:
     if report.has_suspensions_left:
         return "next: looking for suspensions"
     if time.time() >= report.position.retry_at_s:
-        return "next: trying the misfits again"
+        return "next: trying again what was not written"
     return f"next: {report.position.task or 'later changes'}"
 
 

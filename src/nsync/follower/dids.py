@@ -45,8 +45,12 @@ def _write_refused(site: Site, did: Did, refusal: str) -> Misfit:
     letter that its character set lacks, or on Oracle a GUID that is in use."""
     misfit = partial(Misfit, Kind.DID, did.scope, did.name)
     if refusal_of(site.session, _Page(site, [did], with_columns=False).write) is None:
-        return misfit(Code.BAD_VALUE, f"its metadata columns are not written; its home must change them: {refusal}")
-    return misfit(Code.REFUSED, f"this Rucio refuses it; remove the cause here, or tell its home: {refusal}")
+        return misfit(
+            Code.BAD_VALUE, f"its metadata columns are not written; the member that owns it must change them: {refusal}"
+        )
+    return misfit(
+        Code.REFUSED, f"this Rucio refuses it; remove the cause here, or tell the member that owns it: {refusal}"
+    )
 
 
 class _Page:
@@ -120,14 +124,23 @@ class _Page:
                 followed[did] = details
             else:
                 # Another claim of this name has won (R3.6). The row stands for the loser.
-                self._note(did, Code.LOCAL_NAME, f"it is now a {details.entry.identity}, and the old one stays here")
+                self._note(
+                    did,
+                    Code.LOCAL_NAME,
+                    f"it is now a {details.entry.identity} in the federation, but the old DID of this name stays in "
+                    "this Rucio",
+                )
                 followed[did] = None
         self._add(missing)
         return followed
 
     def _has_valid_name(self, did: Did) -> bool:
         if (problem := foreign.name_problem("name", did.name, self._site.vo)) is not None:
-            self._note(did, Code.BAD_NAME, f"{problem}; its home must rename it, or the schema here must allow it")
+            self._note(
+                did,
+                Code.BAD_NAME,
+                f"{problem}; the member that owns it must rename it, or this Rucio's schema must allow it",
+            )
         return problem is None
 
     def _add(self, entries: dict[Did, DidEntry]) -> None:
@@ -155,7 +168,7 @@ class _Page:
         if not self._with_columns:
             entry = entry._replace(meta=())
         elif (problem := foreign.metadata_problem(entry)) is not None:
-            self._note(did, Code.BAD_VALUE, f"{problem}; its home must change it")
+            self._note(did, Code.BAD_VALUE, f"{problem}; the member that owns it must change it")
             entry = entry._replace(meta=())
         columns = foreign.columns_of(entry)
         if entry.did_type != "FILE":

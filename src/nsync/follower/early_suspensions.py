@@ -27,7 +27,7 @@ LOG = logging.getLogger(__name__)
 
 BESIDE_S = 5.0
 """How often it runs beside a round that takes longer."""
-_LOCKED = "it must be suspended, but a transaction in this Rucio holds its open-data state; end that"
+_LOCKED = "it must be suspended, but a transaction in this Rucio locks its open-data state; end that transaction"
 
 
 def write(site: Site, state: State, position: Position) -> None:
@@ -64,7 +64,7 @@ def beside(hide: Callable[[], bool]) -> Iterator[None]:
                 is_idle = hide()
             except Exception:  # whatever it is, the next try may work
                 is_idle = True
-                LOG.exception("suspensions could not be written beside the round")
+                LOG.exception("new suspensions could not be written while the follower was busy; it tries again")
 
     thread = threading.Thread(target=repeat, daemon=True)
     thread.start()

@@ -35,12 +35,12 @@ def flaw_text(site: Site, private: Did) -> str:
     """Says why a collection cannot be PUBLIC, and what resolves that."""
     if site.has_public_route:
         return (
-            f"Rucio's public route would list your {private} through it, even if you take that back; set"
-            f" '[api] endpoints_remove = {PUBLIC_ROUTE}' for your servers and this daemon, and restart them"
+            f"Rucio's public route would list your {private} through this collection, even if you take that DID back; "
+            f"set '[api] endpoints_remove = {PUBLIC_ROUTE}' for your servers and this daemon, and restart them"
         )
     return (
-        f"Rucio's public route would list {private} through it, which this site has not published;"
-        " publish that, or take it out, or ask the collection's home to do so"
+        f"Rucio's public route would list {private} through this collection, although this site has not published it; "
+        "publish that DID, or take it out, or ask the owner of the collection to do so"
     )
 
 

@@ -127,7 +127,7 @@ class RseWriter:
             if (problem := foreign.protocol_problem(protocol)) is not None:
                 return misfit(Code.BAD_VALUE, f"it {problem}; {rse.instance} must change it")
             if (problem := self._storage.problem(protocol)) is not None:
-                return misfit(Code.OWN_STORAGE, f"it {problem}; else {rse.instance} must change it")
+                return misfit(Code.OWN_STORAGE, f"it {problem}; otherwise {rse.instance} must change it")
         return None
 
     def _check_name(self, rse: Rse) -> Optional[Misfit]:

@@ -82,7 +82,7 @@ def _add(session: Session, scopes: Scopes, scope: str, account: InternalAccount)
     """Adds a scope to Rucio and to `scopes`, or returns why it does not fit."""
     misfit = partial(Misfit, Kind.SCOPE, scope, "")
     if (problem := name_problem("scope", scope, account.vo)) is not None:
-        return misfit(Code.BAD_NAME, f"{problem}; the schema here must allow it")
+        return misfit(Code.BAD_NAME, f"{problem}; this Rucio's schema must allow it")
     if not is_valid("account", account.external, account.vo):
         return misfit(Code.BAD_NAME, f"this Rucio's schema must allow the account name {account.external}")
     internal = InternalScope(scope, vo=account.vo)

@@ -31,7 +31,9 @@ def duties(site: Site, withdrawn: Mapping[Did, Did]) -> dict[Did, Misfit]:
 
 
 def _held_replicas(site: Site, files: list[Did]) -> dict[Did, str]:
-    held = {did: "a rule or a transfer still uses its foreign replica" for did, _ in replicas.in_use(site, files)}
+    held = {
+        did: "a rule or a transfer still uses its replica at another member" for did, _ in replicas.in_use(site, files)
+    }
     return held | dict.fromkeys(_stored(site, files), "the reaper deletes its replica once no rule locks it")
 
 
@@ -55,7 +57,7 @@ def _held_in_archives(site: Site, withdrawn: list[Did], followed: list[Did]) -> 
     stored = _stored(site, {archive for file, archives in around.items() for archive in archives - {file}})
     stored -= site.namespace.withdrawn(stored & foreign)
     return {
-        file: f"the archive {min(kept)} has its bytes; the reaper deletes that once no rule locks it"
+        file: f"the archive {min(kept)} has its bytes; the reaper deletes that archive once no rule locks it"
         for file, archives in around.items()
         if (kept := archives & stored)
     }

@@ -43,8 +43,8 @@ def save(known: KnownDocuments, key_file: Path) -> None:
         _write(anchor_file(key_file), known.anchor.text(), key_file)
     except (OSError, ConfigError) as error:
         LOG.warning(
-            "the newest charter is not copied beside the key: %s. So if you ever restore this database, run 'nsync"
-            " join' with a new invitation before you start the node",
+            "the newest charter could not be copied into the folder of the key: %s. So if you ever restore this "
+            "database, run 'nsync join' with a new invitation before you start the node",
             error,
         )
 

@@ -36,4 +36,4 @@ def _owner(read: reading.Read, field: str, value: Union[str, int]) -> Did:
         shown = getattr(entry, field)
         if shown is not None and unique_name(field, shown) == wanted:
             return did
-    raise KeyError(f"the namespace shows no DID with the {field} {value}")
+    raise KeyError(f"the namespace has no DID with the {field} {value}")

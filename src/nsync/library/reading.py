@@ -154,7 +154,7 @@ def require_shown(catalogue: Catalogue, name: Name) -> tuple[Did, DidEntry]:
     did = arguments.did(name)
     entry = catalogue.entries([did]).get(did)
     if not isinstance(entry, DidEntry):
-        raise KeyError(f"the namespace shows no {did}")
+        raise KeyError(f"the namespace has no {did}")
     return did, entry
 
 

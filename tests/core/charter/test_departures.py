@@ -79,6 +79,6 @@ def test_nobody_signs_a_departure_that_ends_the_log_of_another_member():
     foreign = [{"key": key("atlas node").public.hex(), "ends": []}]
     members.learn(after(members.first, listed("dune", left=foreign), by=[key("dune")]))
     (request,) = requests.waiting(members.known)
-    assert request.obstacle == "the departure of dune would end a log of atlas"
+    assert request.obstacle == "the departure of dune would set a last valid position in a log of atlas"
     assert "dune" in departures.pending(members.known)
     assert not requests.departures_to_sign(members.known)

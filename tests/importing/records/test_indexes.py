@@ -66,7 +66,7 @@ def test_no_size_is_taken_from_what_cannot_be_the_file(record, tmp_path, monkeyp
     with pytest.raises(BadRecord, match=r"no size for b\.root: .*_file_indices"):
         imported(record)
     (tmp_path / "b.root").mkdir()  # the server answers with a page
-    with pytest.raises(BadRecord, match="does not tell"):
+    with pytest.raises(BadRecord, match="does not report the size"):
         imported(record)
 
     (tmp_path / "i.json").write_text("<html>Please log in</html>")

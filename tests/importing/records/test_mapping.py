@@ -65,7 +65,7 @@ def test_a_checksum_is_written_as_rucio_has_it(checksum, adler32, md5, rules):
         ({"uri": "https://eos.example.org/M%E4rz"}, "has %E4, which is not UTF-8"),
         ({"uri": "https://eos.example.org//a"}, "would be listed with the path '/a'"),
         ({"uri": "https://eos.example.org/a;v=2"}, "would be listed with the path '/a%3Bv=2'"),
-        ({"uri": "https://eos.example.org/a%3FSignature=1"}, "a query would begin"),
+        ({"uri": "https://eos.example.org/a%3FSignature=1"}, "would begin a query"),
         ({"uri": "ftp://eos.example.org/a"}, "no RSE is made for ftp:"),
     ],
 )

@@ -113,7 +113,7 @@ def test_a_record_that_was_hidden_after_the_backup_follows_by_the_advice(sidecar
     site = restore(backup)
     site.run(*STRICTLY, code=4)
     assert site.readable() == set()
-    assert "suspend it at the source for one round" in str(site.run(*FREELY, code=4))
+    assert "suspend it there for one round" in str(site.run(*FREELY, code=4))
     for state in ("SUSPENDED", "PUBLIC"):
         site.set_state("d", state)
         site.run()

@@ -85,7 +85,7 @@ def test_hiding_refuses_what_users_hold_and_names_who_loses_it_indirectly(pair, 
     users = users_of(cms)
     users.container("whole", D)
     for did in (FILE, OTHER, MEMBER, D):
-        with pytest.raises(ConfigError, match="hold it"):
+        with pytest.raises(ConfigError, match="use it"):
             hide(cms, did, monkeypatch)
     said = hide(cms, ZIP, monkeypatch)
     assert users.harmed() == {"whole", *WITH_MEMBER}

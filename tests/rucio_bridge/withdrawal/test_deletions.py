@@ -37,7 +37,7 @@ MEANWHILE = {
     "attached": (lambda at: at.attach(*THEIRS.names, [F2.names]), "f2 is also in group:d9", {F1, F2, F3}),
     "detached": (lambda at: at.detach(*D.names, [F2.names]), "f2 was detached", {F1, F2, F3}),
     "a new rule": (lambda at: at.add_rule(*F2.names), "these rules keep", {F2, F3}),
-    "a new file": (lambda at: at.attach(*D.names, [F3.names]), f"after the question: {F3}", {F3}),
+    "a new file": (lambda at: at.attach(*D.names, [F3.names]), f"had confirmed: {F3}", {F3}),
 }
 
 
@@ -70,7 +70,7 @@ def test_each_part_checks_again(either_pair, monkeypatch, rest):
     monkeypatch.setattr(deleting.Deletion, "_delete_part", then_attach)
     done = delete(atlas, C)
     assert done.returncode == 1
-    assert f"since {F2} is also in {THEIRS}.\nReplicas are marked already of: {F1}." in done.stderr
+    assert f"since {F2} is also in {THEIRS}.\nReplicas are already marked for deletion, of: {F1}." in done.stderr
     assert (when_idle(atlas).readable - {ZIP}, atlas.children(*THEIRS.names)) == ({F2}, {"f2"})
 
 
@@ -278,7 +278,7 @@ def test_a_plain_withdrawal_names_the_archives_that_still_offer_the_bytes(sqlite
     for archive, rest in [
         (ZIP, f"; to withdraw it too, run: nsync did withdraw {ZIP}"),
         ("group:z2.zip", " to the users of this Rucio"),
-        ("cms:z3.zip", "; ask its home"),
+        ("cms:z3.zip", "; ask the member that owns"),
     ]:
         assert f"the archive {archive} still offers the bytes of atlas:f1{rest}" in done.stderr
     assert "no bytes" not in withdraw(atlas, "--undo", "atlas:f1").stderr

@@ -150,7 +150,7 @@ def test_an_unsent_file_of_a_shared_scope_can_be_withdrawn(sqlite_pair):
 def test_a_wrong_name_is_refused_before_anything_is_changed(sqlite_pair):
     atlas = world(sqlite_pair, "f1, SUSPENDED; d; f2, PUBLIC; cms:f3")
     for done in (deleting.delete(atlas, f"{PRIVATE}:typo"), deleting.withdraw(atlas, D)):
-        assert (done.returncode, "shows no" in done.stderr) == (1, True)
+        assert (done.returncode, "has no" in done.stderr) == (1, True)
     assert "only the home" in deleting.withdraw(atlas, F1, "cms:f3").stderr
     assert (listed(atlas), withdraw(atlas, F1).open_here) == (set(), ())
     assert "is not withdrawn" in deleting.withdraw(atlas, "--undo", F1, D).stderr

@@ -36,7 +36,7 @@ def heir_of_atlas(world: World, with_kills: bool = False) -> Iterator[Sidecar]:
         world.wait(lambda: "cms proposed for atlas" in operate(world.belle2, "approve"))
         kill_at(SAVING[:1], server_environment(world.belle2), "approve", "atlas", "--yes")
         operate(world.belle2, "approve", "atlas", "--yes")
-        world.wait(lambda: "held by its heir cms" in operate(world.cms, "charter", "show"))
+        world.wait(lambda: "taken over by its heir cms" in operate(world.cms, "charter", "show"))
 
         invitation = world.ask(world.cms, "invite")[1]["invitation"]
         join = ("join", invitation, *heir.as_heir, *signing)

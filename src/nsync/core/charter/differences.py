@@ -128,7 +128,7 @@ def _departure(_: Any, left: Any) -> list[str]:
     if left is None:
         return []
     logs = [f"key {quoted(key['key'])} {_valid_part(key['ends'])}" for key in left]
-    clauses = [f"leave, with only this of its logs staying valid: {', '.join(logs) or 'nothing'}"]
+    clauses = [f"leave, and its logs stay valid only up to these positions: {', '.join(logs) or 'nothing'}"]
     for key in left:
         clauses += _clauses({"key": key["key"], "ends": key["ends"]}, key, {})
     return clauses

@@ -406,11 +406,14 @@ def check_succession(before: CharterBody, after: CharterBody) -> None:
         lost_prefixes = [prefix for prefix in old.scopes if not prefix.startswith(new.scopes)]
         if lost_prefixes:
             raise ConfigError(
-                f"charter: {old.name} loses its scopes {lost_prefixes}; a home keeps them: put the prefixes back"
+                f"charter: {old.name} loses its scopes {lost_prefixes}; no scope prefix can be removed: put the "
+                "prefixes back"
             )
     for key, ends in before.closed.items():
         if not set(ends) <= set(after.closed.get(key, ())):
-            raise ConfigError(f"charter: a last valid position of the revoked key {key.hex()} is missing; none may go")
+            raise ConfigError(
+                f"charter: a last valid position of the revoked key {key.hex()} is missing; none may be removed"
+            )
 
 
 # ---- writing

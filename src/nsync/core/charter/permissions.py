@@ -269,7 +269,7 @@ class Rulings:
         instance = self.charter.by_author(slot.dot.author)
         assert instance is not None
         if not verbs:
-            return Ruling(VOID, f"only {home.name} can state this about scope {scope}")
+            return Ruling(VOID, f"only {home.name} can publish this about scope {scope}")
         refused = f"{home.name} has not granted {instance.name} the verb {' or '.join(verbs)} in scope {scope}"
         for given in self._grants(instance, key, scope, home, verbs):
             if not self.past.saw(slot.dot, given.dot):

@@ -221,7 +221,7 @@ def check_version(known: KnownDocuments, charter: Document) -> None:
     before, entries = charter_body(current), entries_of(charter)
     check_succession(before, after)
     if charter.order is not None and charter.body[FIELD] != current.body.get(FIELD):
-        raise ConfigError("it also requests a redaction, which needs a version of its own")
+        raise ConfigError("it also requests a redaction, which needs a version of the charter of its own")
     changed = {difference.organisation for difference in differences.between(current, charter)}
     for member in after.organisations:
         if member.name not in changed:
@@ -243,7 +243,7 @@ def _require_own_logs(known: KnownDocuments, entry: ListedEntry) -> None:
     foreign = set(named) - keys.get(entry["name"], set())
     for name, its_keys in keys.items():
         if foreign & its_keys:
-            raise ConfigError(f"the departure of {entry['name']} would end a log of {name}")
+            raise ConfigError(f"the departure of {entry['name']} would set a last valid position in a log of {name}")
 
 
 def check_applicant(known: KnownDocuments, applicant: JoinRequest) -> None:

@@ -72,8 +72,8 @@ def read_entry(entry: Any, locations: Locations, imported: Collection[str] = ())
         # An older release has taken such addresses. Those that were right must not be refused.
         if respelt is not None and _may_differ(address.scheme, respelt) and uri not in imported:
             raise ValueError(
-                f"would be listed with the path {fields.show(respelt)} at the RSE {replica.rse}; write it so, if its"
-                " server takes that for the same file"
+                f"would be listed with the path {fields.show(respelt)} at the RSE {replica.rse}; write that path into "
+                "the record, if its server finds the same file there"
             )
     except ValueError as error:
         raise BadRecord(f"its file {fields.show(_SECRETS.sub('…', uri))} {error}") from error
@@ -92,11 +92,15 @@ def read_entry(entry: Any, locations: Locations, imported: Collection[str] = ())
 def _check_characters(uri: str, address: FileAddress, replica: ImportedReplica, locations: Locations) -> None:
     """Raises ValueError if a character would change its meaning. Rucio stores a path decoded."""
     if address.scheme in WEB_SCHEMES and "%2f" in uri.lower():
-        raise ValueError("has %2F, which Rucio would list as a slash; write one, if its server takes that for the same")
+        raise ValueError(
+            "has %2F, which Rucio would list as a slash; write a slash instead, if its server then finds the same file"
+        )
     if "?" in replica.path and any(
         is_signed(pfn) or scheme_of(pfn) not in WEB_SCHEMES for pfn in locations.pfns(replica)
     ):
-        raise ValueError(f"has a '?', with which a query would begin in an address of the RSE {replica.rse}; rename it")
+        raise ValueError(
+            f"has a '?' in its path, which would begin a query in an address of the RSE {replica.rse}; rename the file"
+        )
 
 
 def _respelt(uri: str, address: FileAddress, protocol: StorageProtocol, replica: ImportedReplica) -> Optional[str]:

@@ -54,7 +54,9 @@ class IndexReader:
         for listing in inline:
             files = listing.get("files")
             if not isinstance(files, list) or whole_number(listing.get("number_files")) not in (None, len(files)):
-                raise UnreadableIndex(f"its {INDICES} lack files; save the API's answer for this one record")
+                raise UnreadableIndex(
+                    f"its {INDICES} lack files; fetch this one record from the portal's API, and import that answer"
+                )
             yield from map(self._with_stored_size, files)
         if inline:
             return
@@ -98,7 +100,7 @@ class IndexReader:
         def size_at(replica: Mapping[str, Any]) -> int:
             facts = self._storage.stat(replica)
             if facts.size is None or facts.is_encoded or facts.media_type.startswith("text/html"):
-                raise ReplicaFailed("its storage does not tell it")
+                raise ReplicaFailed("its storage does not report the size")
             return facts.size
 
         file = read_entry({**entry, "size": 0}, self._locations)

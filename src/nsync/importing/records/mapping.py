@@ -39,7 +39,7 @@ RULES = {
     "renamed": "have a name that Rucio refuses, and were renamed",
     "short-checksum": "have an adler32 without its leading zeros, or a misspelt name for it",
     "no-checksum": "have neither adler32 nor md5, so they cannot be verified",
-    "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
+    "on-demand": "are available only on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
     "unusable-name": "are named after their URL, since their given name is not a path, or is that of another file",
     "respelt": "have an address that is listed with other slashes, or with %3B for ';'",

@@ -51,15 +51,15 @@ class _Search:
         """Says what is missing; None if nothing is."""
         found = len(set().union(*self.pages))
         if self.total is not None and found < self.total:
-            return f"with {counted(self.total, 'record')}, and this run has {found} of them"
+            return f"with {counted(self.total, 'record')}, and this import has {found} of them"
         if self.total is not None and self.is_total_exact:
             return None
         if not self.has_last_page:
-            return "whose last page this run lacks"
+            return "whose last page this import lacks"
         numbers = [whole_number(dict(position).get("page")) or 1 for position in self.positions]
         announced = max(len(self.positions), *numbers)
         if len(self.pages) < announced:
-            return f"with at least {announced} pages, and this run has {len(self.pages)} of them"
+            return f"with at least {announced} pages, and this import has {len(self.pages)} of them"
         return None
 
 
@@ -89,8 +89,8 @@ class Pages:
         for search in self._joined():
             if gap := search.gap():
                 yield (
-                    f"{search.path} is one page of a search result {gap}; follow the links 'next' from its first page,"
-                    " and import all pages in one run"
+                    f"{search.path} is one page of a search result {gap}; follow the links 'next' from its first "
+                    "page, and import all pages with one command"
                 )
 
     def _joined(self) -> list[_Search]:

@@ -246,7 +246,9 @@ class RecordImport:
                 all_bytes += gain.bytes
                 is_mirrored = is_mirrored or gain.is_mirrored
         if not has_candidate:
-            self._dialogue.warn("--expand-indexes matches nothing: no published record waits for its indexes")
+            self._dialogue.warn(
+                "--expand-indexes matches nothing: no published record lacks the files that its indexes list"
+            )
         if expandable:
             self._dialogue.note(
                 f"In all {size(all_bytes)}. The rules of mirrors copy new files even if that exceeds their budgets."
@@ -255,7 +257,10 @@ class RecordImport:
             return expandable
         if is_mirrored:
             self._dialogue.confirm("Have the operators of these mirrors agreed?")
-        elif expandable and self._dialogue.offer("Unlisted mirrors may copy the new files. Continue?") is False:
+        elif (
+            expandable
+            and self._dialogue.offer("Mirrors that are not listed here may copy the new files. Continue?") is False
+        ):
             raise ConfigError("nothing is imported")
         return expandable
 
@@ -318,7 +323,7 @@ class RecordImport:
         known = (read.before.document, self._corrected, self._indexes.measured)
         why_not = ""
         if _needs_consent(read) and read.recid not in self._agreed:
-            why_not = "it is published, so it gains them only with --expand-indexes"
+            why_not = "the record is published, so they are added only with --expand-indexes"
         elif has_indexes(read.record):
             try:
                 indexed = self._indexes.entries(read.record)
@@ -419,8 +424,8 @@ class RecordImport:
             parents = sorted({str(did) for dids in parents_by_file.values() for did in dids})
             if parents:
                 yield (
-                    f"a corrected file still has its old size or checksum in {some_of(parents)}; correct it there too."
-                    " Until then it is not withdrawn"
+                    f"a corrected file still has its old size or checksum in {some_of(parents)}; correct it there "
+                    "too. Until then the old file is not withdrawn"
                 )
 
     def _unused_options(self) -> Iterator[str]:

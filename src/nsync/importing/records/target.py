@@ -148,8 +148,8 @@ class ImportTarget:
         if not charter.is_home(me, scope):
             prefixes = getattr(charter.organisation(me.organisation), "scopes", ())
             raise ConfigError(
-                f"scope {scope!r} could never be shared: those of {me.organisation} begin with"
-                f" {' or '.join(prefixes) or 'a prefix that it has not chosen yet'}{hint(scope, own)}"
+                f"scope {scope!r} could never be shared: the scopes of {me.organisation} begin with "
+                f"{' or '.join(prefixes) or 'a prefix that it has not chosen yet'}{hint(scope, own)}"
             )
         if (problem := name_problem("scope", scope)) is not None:
             raise ConfigError(problem)

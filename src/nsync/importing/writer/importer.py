@@ -264,7 +264,7 @@ class Importer:
         begin_writing_late(tx.connection)
         with self.database.reading() as now:  # the snapshot of `tx` is older than the lock
             if shared := shared_identities(now, corrected):
-                raise StaleSnapshot(f"{min(shared)} was shared during the import, before it was corrected")
+                raise StaleSnapshot(f"{min(shared)} was shared during the import, before the import could correct it")
 
 
 class _DryRunEnded(Exception):

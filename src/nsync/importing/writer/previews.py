@@ -49,7 +49,10 @@ class ImportPreview:
         """Says why a key that is meant to be private would be published, and which keys would wait
         for the operator."""
         waiting = sorted({(withheld.as_pattern(doubt.key), doubt.reason) for doubt in self._doubts})
-        doubtful = (f"the node would withhold {key} until you decide: {reason}" for key, reason in waiting)
+        doubtful = (
+            f"the node would withhold {key} from the other members until you decide: {reason}"
+            for key, reason in waiting
+        )
         return [*misread.problems(), *self._unloaded, *doubtful]
 
     def as_json(self) -> dict[str, Any]:

@@ -173,7 +173,7 @@ class PublishingChecks:
                 if review.redacted:
                     sentences.append(f"{some_of(review.redacted)}: {barred.REASON}; {_CORRECT_THE_SOURCE}")
                 if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
-                    sentences.append("take such files out of it")
+                    sentences.append("take such files out of the record")
                 if review.is_correction:
                     sentences.append("it stays public as it was, unless you suspend it")
                 review.report.refuse(DOUBT, "; ".join(sentences))
@@ -259,8 +259,8 @@ def _about_returning(review: _Review) -> Iterator[str]:
             )
         else:
             yield (
-                f"{has}; take that out at the source. To keep harmless files, withdraw the secret ones by name,"
-                " suspend the old record, and run 'nsync did withdraw --undo' for it"
+                f"{has}; take that content out at the source. To keep harmless files, withdraw the secret ones by "
+                "name, suspend the old record, and run 'nsync did withdraw --undo' for it"
             )
 
 

@@ -91,7 +91,7 @@ class Refusals:
         """Raises ItemRefused if two different desired states of a DID come from one item, or give
         a new file different content. Merging settles all other differences."""
         if earlier_index == index:
-            raise ItemRefused("twice", f"it lists {case.did} twice, in different ways; keep one at the source")
+            raise ItemRefused("twice", f"it lists {case.did} twice, with different values; keep one at the source")
         if case.row is None and state.identity and earlier.identity and not is_same(earlier.identity, state.identity):
             other_item = self._reports[earlier_index].did
             why = f"{case.did} is a {state.identity} in it, and a {earlier.identity} in {other_item}"
@@ -128,7 +128,7 @@ class Refusals:
         """Refuses a container whose children are missing or do not fit (R6.1, R6.3)."""
         child_rows = self._tx.rows.read_dids([child for child in item.children if can_be_stored(child)])
         if missing := [child for child in item.children if child not in child_rows]:
-            report.refuse("child", f"it holds {fields.show(str(missing[0]))}, which is not here; import that first")
+            report.refuse("child", f"it contains {fields.show(str(missing[0]))}, which is not here; import that first")
         if any(row.identity.type == fields.FILE for row in child_rows.values()):
             report.refuse("child", "a container holds no files; import them in a dataset")
         if cycle := {item.did, *self._tx.rows.ancestors_of([item.did])}.intersection(item.children):
@@ -172,7 +172,7 @@ def _check_content(case: ImportCase, report: ItemReport, in_row: Identity, at_so
     # Without a common checksum, the row counts only if this item has listed it before.
     if not (in_row.agrees(at_source) and report.id in case.parts):
         why = f"{case.did} is a {at_source} at the source, and a {in_row} here"
-        raise ItemRefused("content", f"{why}, which others use or have made; {advice}")
+        raise ItemRefused("content", f"{why}, which others use or have made, so the import cannot change it; {advice}")
     if any(new and not old for old, new in zip(_checksums(in_row), _checksums(at_source))):
         report.note("checksum", f"{case.did} does not get its new checksum, since it is shared or others use it")
 

@@ -29,8 +29,9 @@ from nsync.store.sql.queries import using_indexes
 
 OTHER_SCOPE = "if they are different files, import this record into another --scope"
 _JOINED = (
-    "an earlier import has joined its file {} with one at another server, and no checksum shows that both are the"
-    " same; give both the same checksum, or import one of the records without that file and with --allow-removals"
+    "an earlier import has joined its file {} and a file at another server into one DID, and no checksum shows that "
+    "both are the same; if they are, give both the same checksum, and otherwise import one of the records without "
+    "that file and with --allow-removals"
 )
 
 _Places = frozenset[tuple[str, str]]
@@ -97,8 +98,8 @@ def _why_not_same(file: Did, listing: _Listing, accepted: Sequence[_Listing]) ->
     if not accepted or has_same_place or has_same_checksum:
         return None
     return (
-        f"its file {file} is at another server in {accepted[0].dataset or 'this Rucio'}, and no checksum shows that"
-        f" both are the same; if they are, give both the same checksum; {OTHER_SCOPE}"
+        f"its file {file} is at another server in {accepted[0].dataset or 'this Rucio'}, and no checksum shows that "
+        f"both are the same; if they are, give both the same checksum in their records; {OTHER_SCOPE}"
     )
 
 

@@ -196,7 +196,10 @@ class ImportWriter:
             else:
                 why = "since a user, a daemon or another record has given it another value"
                 if key == fields.OPENDATA and self.ownership.is_sidecar:
-                    why += ", or an import after the backup; suspend it at the source for one round to let it follow"
+                    why += (
+                        ", or an import after the backup; to let it follow the source again, suspend it there for "
+                        "one round of the import"
+                    )
                 self.reports[item].note("left", f"the {self._describe(key)} of {case.did} stays as it is here, {why}")
         return result
 
@@ -367,7 +370,11 @@ class ImportWriter:
         refused = self.daemons.published(self._published)
         for report in self.reports.values():
             if report.did in refused:
-                report.note("rule", f"it is PUBLIC without the rule of '[opendata] rule_enable': {refused[report.did]}")
+                report.note(
+                    "rule",
+                    "it is PUBLIC without the replication rule that '[opendata] rule_enable' asks for: "
+                    f"{refused[report.did]}",
+                )
             self._note_bystanders(report)
 
     def _note_bystanders(self, report: ItemReport) -> None:

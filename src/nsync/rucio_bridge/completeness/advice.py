@@ -52,7 +52,7 @@ ADVICE = {
         HOME, "a change to it has lost a conflict",
         "run 'nsync conflict list'. It shows the conflict, and who can resolve it"),
     codes.LOST: CauseAdvice(
-        HOME, "files were lost at their home",
+        HOME, "files were lost at the member that owns them",
         "{home} reopens {did}, attaches the files again if it or a mirror has them, and closes it. A file that Rucio"
         " has marked as LOST needs a new name for that. If nobody has the files, {home} accepts the loss by reopening"
         " and closing {did}"),

@@ -202,7 +202,7 @@ class Causes:
         if codes.SHORT not in self._counts:  # only the first advice is shown
             document, home = dict(published_documents(tx.catalogue, [did])).get(did), home_of(tx, did)
             if is_given_on_demand(document):
-                fix, who = "nothing. Readers can ask the home of the record for its files", NOBODY
+                fix, who = "nothing. Readers can ask the owner of the record for its files", NOBODY
             elif home and has_indexes(document) and not is_expanded(document):
                 fix = (
                     f"{home} repeats its 'nsync import records' with --expand-indexes, and with --indexes DIR if it has"
@@ -263,7 +263,7 @@ class Causes:
             who = home_of(tx, root)
             if not first.fix and first.cause not in codes.WITHOUT_BYTES:
                 way_out = f"{who} can detach it from {root}" if who else "nothing is left to do"
-                return who, f"nobody can change {at_fault}, since it has no home any more; {way_out}"
+                return who, f"nobody can change {at_fault}, since no member owns its scope any more; {way_out}"
         diff = f"nsync diff {root.scope}" if set(scopes) <= {root.scope} else "nsync diff"
         closing = how_to_close(tx, root, at_fault)
         fix = first.fix or usual.fix.format(diff=diff, did=at_fault, home=home or "its home", closing=closing)

@@ -287,11 +287,17 @@ class Waits:
             elif self._is_audited(fact):
                 yield self._wait_for_node(Cause.UNSIGNED, "it waits for an audit", fact)
             elif fact in unconfirmed:
-                reason = "its row was restored, and nobody has found its bytes yet"
+                reason = "its row was restored from a backup or a log, and nobody has found its bytes yet"
                 yield Wait(Cause.UNCONFIRMED, reason, "'nsync did confirm' looks for them", "nsync did confirm", fact)
             else:
                 advice = "'nsync bridge audit' lets the node publish what the row says; or change the row back in Rucio"
-                yield Wait(Cause.UNCAPTURED, "it was changed without a trigger", advice, "nsync bridge audit", fact)
+                yield Wait(
+                    Cause.UNCAPTURED,
+                    "it was changed in this Rucio, and no trigger has reported that",
+                    advice,
+                    "nsync bridge audit",
+                    fact,
+                )
 
     def _captured_wait(self, fact: Fact) -> Wait:
         return self._wait_for_node(Cause.UNSIGNED, "it was changed here, and the node has not published that yet", fact)

@@ -30,7 +30,7 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int, warn: Callable[[str], None
     if it is not another organisation's; the transaction must then be rolled back. `warn` gets the
     local collections that have it only through foreign ones."""
     if did not in tx.catalogue.entries([did]):
-        raise ConfigError(f"the shared namespace shows no {did}")
+        raise ConfigError(f"the shared namespace has no {did}")
     if is_home(tx.charter, tx.me.name, did):
         raise ConfigError(f"{did} belongs to {tx.me.organisation} itself: suspend or remove it in Rucio, for everybody")
     if parked.hidden(tx.session, [did]):
@@ -80,7 +80,7 @@ def _delete_did(
         who = " and ".join(sorted(uses)) or "users"
         where = f" (it is needed in {some_of(sorted(map(str, holders)))})" if holders else ""
         raise ConfigError(
-            f"{did} stays in this Rucio, since local {who} hold it{where}: end that use, and hide it again"
+            f"{did} stays in this Rucio, since local {who} use it{where}: end that use, and hide it again"
         )
     metadata.delete_json(tx.session, tx.catalogue.about, [did])
     if removal.dids([did]):

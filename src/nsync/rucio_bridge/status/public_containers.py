@@ -44,8 +44,8 @@ def of_taken_back(tx: RucioTransaction, did: Did) -> dict[Did, str]:
     newest = newer[-1].did if newer else None
     has_newest = [] if newest is None else holding(tx, newest)
     return {
-        container: f"the PUBLIC container {container} holds {did}, and is incomplete for readers without it; to mend"
-        f" that, {how_to_mend(tx, container, did, None if container in has_newest else newest)}"
+        container: f"the PUBLIC container {container} contains {did}, and is incomplete for readers without it; "
+        f"to fix that, {how_to_mend(tx, container, did, None if container in has_newest else newest)}"
         for container in containers
     }
 

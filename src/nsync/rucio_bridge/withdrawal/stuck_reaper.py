@@ -43,10 +43,13 @@ def find(database: RucioDatabase, replicas_max: Optional[int]) -> list[Did]:
 @retried
 def free(database: RucioDatabase, stuck: Collection[Did]) -> None:
     """Deletes the open-data rows of those `stuck` DIDs that the reaper will still erase."""
-    with database.writing_known_rucio("the reaper is not freed") as tx:
+    with database.writing_known_rucio("the open data that block the reaper are not deleted") as tx:
         freed = erasing.free_for_reaper(tx.rows, stuck)
     if freed:
-        LOG.warning("deleted the open data of what the reaper is erasing: %s", some_of(sorted(map(str, freed))))
+        LOG.warning(
+            "deleted the open-data rows of DIDs that the reaper is erasing, since they block it: %s",
+            some_of(sorted(map(str, freed))),
+        )
 
 
 def _concerned(tx: RucioTransaction, replicas_max: Optional[int]) -> set[Did]:

@@ -126,8 +126,8 @@ def is_known(tx: RucioTransaction, did: Did) -> bool:
 def _require_known(tx: RucioTransaction, did: Did, even_private: bool) -> None:
     if not is_known(tx, did) and not (even_private and tx.rows.read_states([did])):
         raise ConfigError(
-            f"the shared namespace shows no {did}, so there is nothing to withdraw under this name. The DID of a file"
-            " can differ from its path: 'rucio did content list SCOPE:RECORD' shows it"
+            f"the shared namespace has no {did}, so there is nothing to withdraw under this name. The DID of a file "
+            "can differ from its path: 'rucio did content list SCOPE:RECORD' shows it"
         )
 
 
@@ -457,8 +457,9 @@ def _require_permission(tx: RucioTransaction, publisher: Publisher, did: Did) ->
     if not tx.charter.is_home(tx.me, did.scope):
         who = "no member" if home is None else home.name
         raise ConfigError(
-            f"only the home of a DID can withdraw it, and {did} belongs to {who}; an heir runs this on its sidecar."
-            " 'nsync did hide' takes a DID of another organisation out of this Rucio"
+            f"only the home of a DID can withdraw it, and {did} belongs to {who}; if you have taken over its data as "
+            "an heir, run this on the sidecar that you have for them. 'nsync did hide' takes a DID of another "
+            "organisation out of this Rucio"
         )
     if not publisher.may_sign():
         raise ConfigError("nothing is changed, since this instance may not sign now; 'nsync status' says why")

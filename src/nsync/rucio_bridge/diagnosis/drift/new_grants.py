@@ -75,7 +75,12 @@ def withhold_past(tx: RucioTransaction, applied: Sequence[Applied], shared_scope
     new = [recorded.grant for recorded in given if is_new(recorded.dot) and not recorded.revocations]
     for scope in sorted({grant.scope for grant in new}):
         if count := _NewGrants(tx, scope, before, new, scope in shared_scopes).withhold_changes():
-            LOG.warning("%d changes in %s are older than its grant, and stay local: 'nsync did withheld'", count, scope)
+            LOG.warning(
+                "%d changes in %s were made before this instance had a grant there, and stay local; see "
+                "'nsync did withheld'",
+                count,
+                scope,
+            )
 
 
 class _NewGrants:

@@ -178,7 +178,7 @@ class Repair:
                 if protected.isdisjoint(with_content.get(link.child, ())):
                     unprotected.append(link)
                 else:
-                    yield link, f"local {what} hold {link.child}, or something in it: end them, or detach it yourself"
+                    yield link, f"local {what} use {link.child}, or something in it: end them, or detach it yourself"
             remaining = unprotected
 
     def _locked_replicas(self, replicas: Collection[Replica]) -> Iterator[tuple[Fact, str]]:
@@ -350,7 +350,8 @@ def _at(did: Did) -> dict[str, str]:
 
 
 _ALSO_UNPUBLISHED = (
-    "another change of it, made here, is not published yet, or waits for its home: 'nsync bridge audit' publishes it"
+    "another change of it, made here, is not published yet, or waits for the owner of its scope: "
+    "'nsync bridge audit' publishes it"
 )
 _OF_IDENTITY = {"bytes", "adler32", "md5"}
 _OF_OPEN_DATA = {keys.OPENDATA, keys.DOI, fields.RECORD, fields.OPENDATA_META}
