@@ -86,7 +86,7 @@ def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_
     declined = nsync(cms, "diff", "--repair", "--delete-local-keys")
     assert "also deletes" in declined.stdout + declined.stderr
     assert declined.returncode == 1
-    assert "atlas:d1: project other value (drift; atlas decides)" in declined.stdout
+    assert "atlas:d1: project differs (drift; atlas decides)" in declined.stdout
     repaired = said(cms, "diff", "--repair", "--yes", "--delete-local-keys", code=4)
     assert repaired["repaired"] == {"written": ["atlas:d1"], "left": [], "more": False}
     assert [one["owner"] for one in repaired["differences"]] == ["cms"]

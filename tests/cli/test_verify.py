@@ -42,8 +42,8 @@ def publish(site: Site, disk: Path) -> list[Path]:
 
 def test_the_counts_of_the_summary_add_up() -> None:
     report = VerifyReport(15, 15, right=15, by_checksum=False, bad_files=2, bad=(), unchecked=(), stop_reasons=())
-    assert _summary(report).endswith("15 right; other checks have found 2 bad files")
-    assert _summary(report._replace(right=13)).endswith("13 right, 2 bad")
+    assert _summary(report).endswith("15 intact; other checks have found 2 bad files")
+    assert _summary(report._replace(right=13)).endswith("13 intact, 2 bad")
 
 
 def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Path, tmp_path: Path) -> None:
@@ -52,7 +52,7 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
         site = bed.site("atlas")
         paths = publish(site, disk)
         done = nsync(site, "verify")
-        assert (done.returncode, done.stdout) == (0, "verified 3 files (27 B) by reading: 3 right\n")
+        assert (done.returncode, done.stdout) == (0, "verified 3 files (27 B) by reading: 3 intact\n")
 
         disk.rename(tmp_path / "away")
         disk.symlink_to(tmp_path / "not mounted")
@@ -72,7 +72,7 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
 
         paths[1].write_bytes(BYTES)
         service = site.start("--continuous", "--every", "1s", program=("nsync", "verify"))
-        wait_until(lambda: "3 right" in service.printed(), service.said)
+        wait_until(lambda: "3 intact" in service.printed(), service.said)
         service.stop()
         assert site.query("SELECT key FROM nsync_verify_run UNION SELECT name FROM nsync_bad_copy") == []
     finally:
@@ -98,7 +98,7 @@ def test_a_worker_takes_over_from_one_that_is_killed(template_database: Path, tm
         assert site.query("SELECT count(*) FROM heartbeats WHERE readable = 'nsync-verify'") == [(2,)]
         first.kill()
         may_answer.set()
-        wait_until(lambda: "verified 3 files (27 B) by reading: 3 right" in second.printed(), second.said)
+        wait_until(lambda: "verified 3 files (27 B) by reading: 3 intact" in second.printed(), second.said)
         second.stop()
         assert site.query("SELECT * FROM heartbeats WHERE readable = 'nsync-verify'") == []
     finally:

@@ -82,7 +82,10 @@ def test_the_option_keeps_grants_and_the_commands_say_so(bed: Federation) -> Non
     assert kept.keys() == {"cms", "belle2"}
 
     written = json.loads(said(atlas, "add", "cms", JOINT, "write", "--json"))["grant"]
-    assert f"{kept['cms']}, which the option [nsync] mirrors at atlas maintains" in nsync(atlas, "grant", "revoke", written).stderr
+    assert (
+        f"{kept['cms']}, which the option [nsync] mirrors at atlas maintains"
+        in nsync(atlas, "grant", "revoke", written).stderr
+    )
     way_back = f"nsync grant add cms {JOINT} replica"
     told = nsync(atlas, "grant", "revoke", kept["cms"]).stderr
     assert way_back in told

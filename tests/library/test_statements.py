@@ -147,7 +147,7 @@ WRONG = {
     "path='../x'": lambda _: nsync.replica(F, "DISK", "../x"),
     "urls: ": lambda _: nsync.rse("DISK", "/data"),
     "since=''": lambda atlas: atlas.changes(""),
-    "is not a change": lambda atlas: atlas.publish(D),
+    "is not a Statement": lambda atlas: atlas.publish(D),
 }
 
 

@@ -282,6 +282,6 @@ def test_mirrors_get_neither_a_grant_nor_a_rule_for_what_only_a_foreign_dataset_
 
     scopes, refusal = judged()
     assert scopes == set()
-    assert refusal.text == "it lists 1 file of atlas that their home has not made public"
+    assert refusal.text == "it lists 1 file of atlas that their owner has not made public"
     grant(atlas, "cms", "atlas", ["publish"])
     assert judged() == ({"atlas"}, None)

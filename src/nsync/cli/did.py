@@ -137,7 +137,7 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool
     if json_:
         as_json({"released": result.files, "last_copies": result.last})
     else:
-        last = f", {result.last} of them perhaps the last copies" if result.last else ""
+        last = f", of which {result.last} may have no other copy" if result.last else ""
         click.echo(f"files unlocked: {result.files}{last}. Rucio's judge removes their locks")
 
 

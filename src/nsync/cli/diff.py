@@ -129,14 +129,16 @@ def _print(findings: Differences, repaired: Optional[RepairResult]) -> None:
     if rest:
         click.echo(f"and {rest} more (--all lists all)")
     counts = ", ".join(f"{count} {_STANDING_TEXTS[standing]}" for standing, count in findings.counts.items() if count)
-    click.echo(f"{findings.compared} entries compared: {counts or 'no difference'}")
+    when = "" if repaired is None else " after the repair"
+    click.echo(f"{findings.compared} entries compared{when}: {counts or 'no difference'}")
     if repaired is not None:
         click.echo("\n".join(_repair_lines(repaired)))
 
 
 def _lines(difference: Difference) -> Iterable[str]:
     field = f" {difference.field}" if difference.field else ""
-    what = "extra row" if difference.what == "row too much" else difference.what  # JSON keeps the released value
+    # JSON keeps the released values.
+    what = {"row too much": "extra row", "other value": "differs"}.get(difference.what, difference.what)
     yield f"{difference.fact}:{field} {what} ({difference.standing}; {difference.owner} decides)"
     if difference.field:
         yield f"  catalogue: {_text(difference.catalogue)}"

@@ -79,5 +79,6 @@ def print_states(states: Sequence[DocumentState], json_: bool) -> None:
         return
     for state in states:
         click.echo(
-            f"{state.title} " + ("is in effect" if state.is_in_effect else f"still needs: {'; '.join(state.missing)}")
+            f"{state.title} "
+            + ("is in effect" if state.is_in_effect else f"still needs signatures: {'; '.join(state.missing)}")
         )

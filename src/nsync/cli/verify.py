@@ -297,7 +297,7 @@ def _summary(report: VerifyReport) -> str:
     if not (report.files or report.bad_files or unchecked_files):
         return "there is no copy of public data to verify here"
     counts = {
-        "present" if report.by_checksum else "right": report.right,
+        "present" if report.by_checksum else "intact": report.right,
         "bad": report.files - report.right,
         "not verified": unchecked_files,
     }

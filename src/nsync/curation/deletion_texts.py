@@ -45,9 +45,9 @@ def plan_lines(plan: DeletionPlan) -> Iterator[str]:
         yield f"transfer that may still write: {destination(transfer)}"
     yield f"leaving the shared namespace: {counted(len(plan.leaving), 'DID')}"
     for account, rules in _grouped((rule.account, rule) for rule in plan.rules):
-        yield f"ending for the account {account}: {counted(len(rules), 'rule')}"
+        yield f"to end: {counted(len(rules), 'rule')} of the account {account}"
     for rse, sizes in _grouped((replica.rse.name, replica.bytes) for replica in plan.replicas):
-        yield f"going from {rse}: {counted(len(sizes), 'replica')}, {size(sum(sizes))}"
+        yield f"to delete at {rse}: {counted(len(sizes), 'replica')}, {size(sum(sizes))}"
 
 
 def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
@@ -58,7 +58,7 @@ def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
     for did in plan.affected:
         yield f"{did} loses some of these files; they are deleted even if another member uses them"
     if plan.elsewhere:
-        yield f"copies may also lie at {', '.join(plan.elsewhere)}; only the operators there can delete them"
+        yield f"there may also be copies at {', '.join(plan.elsewhere)}; only the operators there can delete them"
     yield from _hindrances(plan.kept_by, plan.undeletable)
 
 

@@ -182,8 +182,8 @@ def _about_replicas(revoked: Grant, remaining: Sequence[ListedGrant]) -> Iterato
             yield f"{to} may still publish replicas in {scope}, by the grant {other.recorded.name}{origin}."
     if not may_still_publish:
         yield (
-            f"The replicas that {to} has published in {scope} stay listed, also if it deletes them: it cannot remove"
-            " them from the namespace now. They no longer count as copies."
+            f"Any replicas that {to} has published in {scope} stay listed, also if it deletes them: it cannot remove "
+            "them from the namespace now. They no longer count as copies."
         )
     if revoked == mirror_grants.grant_for(to, scope):
         yield (

@@ -26,8 +26,9 @@ class Conflict(entries.Conflict):
     for people. Programs read `field`, `winner_value` and `loser_value`, which are no items of the
     tuple, so that it can be hashed.
 
-    These three are None if no other value was stated, as for an attachment that is overruled, for a
-    large value that is not whole, or if two branches stated other values with the same stamp.
+    These three are None if no other value was published, as for an attachment that is overruled,
+    for a large value that is not whole, or if two branches published other values with the same
+    timestamp.
     """
 
     field: Optional[str] = None
@@ -47,9 +48,9 @@ class Explanation(explain.Explanation):
     """The explanation of a key."""
 
     key: Key  # type: ignore[assignment]
-    """The fact or field that is explained."""
+    """The `Fact`, such as a DID, or the field that is explained."""
     conflicts: tuple[Conflict, ...]
-    """The conflicts of the fact."""
+    """The conflicts of that `Fact`."""
 
 
 def public_explanation(catalogue: Catalogue, explanation: explain.Explanation) -> Explanation:

@@ -58,7 +58,7 @@ class FileReplica(NamedTuple):
 
 
 class DidDetails(NamedTuple):
-    """Holds all that the namespace shows of one DID, except its content."""
+    """Holds all that the namespace has of one DID, except its content."""
 
     entry: DidEntry
     """Its identity, state and metadata."""

@@ -61,7 +61,10 @@ def unexamined_rules(subject: Subject) -> Iterator[Fault]:
     """Finds that the search for lifetimes has left out some rules."""
     _, is_all = subject.cached(_search)
     if not is_all:
-        yield Fault("so much expires here that only 'nsync doctor' examines the rules for private collections")
+        yield Fault(
+            "so many rows have a lifetime here that only 'nsync doctor' checks whether an expiring rule on a private "
+            "collection protects open data"
+        )
 
 
 def blocked_undertaker(subject: Subject) -> Iterator[Fault]:
@@ -147,8 +150,9 @@ def _of_rule(rule: Row[Any], records_of: dict[Did, set[Did]]) -> tuple[str, Faul
     rule_id, did = str(rule.id).replace("-", ""), f"{rule.scope}:{rule.name}"
     date = lifetimes.end_of_rule(rule)
     text = (
-        f"the rule {rule_id} of {rule.account} for {did} ends on {date}. It is the last rule of {_named(records_of)},"
-        f" so the reaper can then delete that, and with its last file erase {_named(set().union(*records_of.values()))}"
+        f"the rule {rule_id} of {rule.account} for {did} ends on {date}. It is the last rule of {_named(records_of)}, "
+        "so the reaper can then delete the files, and with the last one erase "
+        f"{_named(set().union(*records_of.values()))}"
     )
     return date, Fault(text, lifetimes.keeping_rule(rule, rule_id, did), len(records_of))
 

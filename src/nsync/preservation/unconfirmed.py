@@ -90,8 +90,9 @@ def confirm(
 def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
     """Ends the wait of a restored database on the operator's word (R7.30)."""
     dialogue.warn(
-        "this database may have been restored, and its node has not caught up. Readers here and at other restored"
-        " members would get all that was taken back since the backup. Go on only if no other peer will answer again"
+        "this database may have been restored, and its node has not caught up. Readers here and at other restored "
+        "members would get all data that were suspended or withdrawn since the backup. Go on only if no other peer "
+        "will answer again"
     )
     dialogue.confirm("Serve the data of the backup?")
     _stamp(database)

@@ -71,7 +71,7 @@ def test_half_is_not_enough_and_signatures_add_up() -> None:
     one, other = known([signed(version, "atlas")], FIRST), known([signed(version, "cms")], FIRST)
     assert one.charter().version == other.charter().version == 1
     (proposal,) = one.proposals
-    assert proposal.missing[0] == "1 of the 2 organisations needed have signed version 2 of the charter"
+    assert proposal.missing[0] == "1 of the 2 required organisations signed version 2 of the charter"
     assert known(other, one).charter().version == 2
     assert known(one, other).digest == known(other, one).digest
 

@@ -53,9 +53,10 @@ def test_mirrors_make_rules_for_exactly_the_usable_datasets(federation):
     assert answers(belle2, index) == mirrors.ruled(belle2) == ["inherits", "lists-inherits", "own"]
     refusals = dict(belle2.query("SELECT name, why FROM nsync_mirrored"))
     assert refusals["with-ended"] == (
-        "it holds atlas:ended.f, which is suspended or withdrawn; ask its home to publish it again, or to detach it"
+        "it contains atlas:ended.f, which is suspended or withdrawn;"
+        " ask the owner of that file to publish it again, or to detach it"
     )
-    assert refusals["lists-ended"].startswith("it lists 1 file of atlas that their home has not made public; ask")
+    assert refusals["lists-ended"].startswith("it lists 1 file of atlas that their owner has not made public; ask")
 
     make_public(atlas, embargo)
     make_public(atlas, ended)

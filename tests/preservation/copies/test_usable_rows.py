@@ -103,7 +103,7 @@ def test_what_a_local_user_attaches_stops_all_above_it_until_it_is_detached(sqli
     cms.work()
     mirrors.add(cms, str(TOP))
     assert mirrors.ruled(cms) == []
-    assert "not shared in it" in dict(cms.query("SELECT name, why FROM nsync_mirrored"))["good"]
+    assert "has not published in it" in dict(cms.query("SELECT name, why FROM nsync_mirrored"))["good"]
     cms.detach(*GOOD.names, [("atlas", "secret.f")])
     mirrors.run_node(cms)
     assert mirrors.ruled(cms) == ["good"]

@@ -88,7 +88,7 @@ def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):
     bridge.publish_ops(revocations, atlas.instance.now_ms)
     before = atlas.rucio_rows()
     (bad,) = atlas.verify().bad
-    assert "its grant is revoked" in bad.why
+    assert "its replica grant is revoked" in bad.why
     assert "by hand" not in bad.why
     assert atlas.rucio_rows() == before
 

@@ -122,7 +122,7 @@ def test_a_container_is_held_by_who_holds_each_dataset_whatever_is_listed(three)
         "all of the container atlas.open:release 1 copy 2 datasets, 60 B",
         "atlas all datasets disk not verified",
         "cms 1 of 2 datasets disk+tape cannot be verified",
-        "no public dataset is listed",
+        "no public dataset matches",
     ]
 
 

@@ -232,7 +232,7 @@ def test_the_bytes_at_a_grantee_are_named(sqlite_pair, was_withdrawn):
         settle(sqlite_pair)
     done = delete(atlas, dataset)
     assert (done.returncode, json.loads(done.stdout)["deleted"]["elsewhere"]) == (0, ["cms"])
-    assert ("also lie at cms" in done.stderr, "going from" in done.stderr) == (True, False)
+    assert ("also be copies at cms" in done.stderr, "to delete at" in done.stderr) == (True, False)
 
 
 def test_a_dataset_is_named_that_loses_the_replica_of_a_grantee_until_the_undo(sqlite_pair):

@@ -56,11 +56,10 @@ class DidEntry(NamedTuple):
     meta: tuple[tuple[str, Any], ...] = ()
     """Rucio's metadata columns and the JSON keys, sorted. `metadata` has them as a dict."""
     content: str = ""
-    """For a container, the types of its attachments: "D", "C" or both. Of both, only the first
-    is shown, unless its home's Rucio has both in it (R6.1). Empty for other DIDs."""
+    """For a container, the types of its attachments: "D", "C" or both. Of both, only the first is
+    in the catalogue, unless its home's Rucio has both in it (R6.1). Empty for other DIDs."""
     inventory: Optional[fields.Inventory] = None
-    """What the Rucio of its home has in this public collection, if the home has stated
-    that."""
+    """What the Rucio of its home has in this public collection, if the home has published that."""
 
     @property
     def did_type(self) -> DidType:

@@ -52,7 +52,7 @@ class Quorum(NamedTuple):
         lacking = [organisation for organisation in self.organisations if not has_signed(document, organisation)]
         texts = [_describe_lack(document, organisation) for organisation in lacking]
         signed = len(self.organisations) - len(lacking)
-        count = f"{signed} of the {self.needed} organisations needed have signed {self.what}"
+        count = f"{signed} of the {self.needed} required organisations signed {self.what}"
         return Proposal(document, (count, *texts), tuple(organisation.name for organisation in lacking))
 
 

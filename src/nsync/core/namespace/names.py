@@ -66,7 +66,7 @@ class Did(str):
 
 
 class Scope(NamedTuple):
-    """States that a scope exists."""
+    """The key which says that a scope exists."""
 
     scope: str
 
@@ -75,7 +75,7 @@ class Scope(NamedTuple):
 
 
 class Attachment(NamedTuple):
-    """States that `child` is in `parent`."""
+    """The key which says that `child` is in `parent`."""
 
     parent: Did
     child: Did
@@ -85,7 +85,7 @@ class Attachment(NamedTuple):
 
 
 class Constituent(NamedTuple):
-    """States that the file `child` is in the file `archive`."""
+    """The key which says that the file `child` is in the file `archive`."""
 
     archive: Did
     child: Did
@@ -107,8 +107,8 @@ class Rse(NamedTuple):
 
 
 class Replica(NamedTuple):
-    """States that a file is available at an RSE. The value is its path below the prefix of the
-    RSE's protocols."""
+    """The key which says that a file is available at an RSE. The value is its path below the prefix
+    of the RSE's protocols."""
 
     did: Did
     rse: Rse
@@ -122,7 +122,7 @@ Fact = Union[Scope, Did, Attachment, Constituent, Rse, Replica]
 
 
 class Attribute(NamedTuple):
-    """Names one field of a fact."""
+    """Names one field of a `Fact`, such as a DID or a replica."""
 
     fact: Fact
     field: str
@@ -132,23 +132,23 @@ class Attribute(NamedTuple):
 
 
 Key = Union[Fact, Attribute]
-"""What a statement is about: a fact, or one of its fields."""
+"""What a statement is about: a `Fact`, such as a DID, or one of its fields."""
 
 
 class Assert(NamedTuple):
-    """States that `key` has `value`."""
+    """A statement that `key` has `value`."""
 
     key: Key
-    """The fact or field that the statement is about."""
+    """What the statement is about: a `Fact`, such as a DID, or one of its fields."""
     value: Any
     """The value to set. Its type depends on the key."""
 
 
 class Retract(NamedTuple):
-    """Retracts what was stated about `key`."""
+    """A statement that removes what was published about `key`."""
 
     key: Key
-    """The fact or field to retract."""
+    """The `Fact` to remove, or the field to unset."""
 
 
 Statement = Union[Assert, Retract]

@@ -78,7 +78,7 @@ class Grant(NamedTuple):
 
 
 class Revoke(NamedTuple):
-    """Takes back the grant that is op `seq` of the home's log, in the segment with this hash.
+    """Takes back the grant that is entry `seq` of the home's log, in the segment with this hash.
 
     The number alone is not enough, since a log may have branches (R4.5).
     """

@@ -56,8 +56,9 @@ def branched_logs(subject: Subject) -> Iterator[Fault]:
     if signed_elsewhere:
         choices = " ".join(_choice(branch, signed_elsewhere) for branch in signed_elsewhere)
         yield Fault(
-            f"another database has signed as {me.name}: this one before a restore, a copy of it, or a thief's. All"
-            f" that is in effect, here and at the peers. {choices} To keep all changes: 'nsync key rotate'",
+            f"another database has signed as {me.name}: this one before a restore, a copy of it, or a thief's. All "
+            f"that it has signed is in effect, here and at the peers. {choices} To keep all changes: "
+            "'nsync key rotate'",
             "nsync key rotate",
             names_fix=True,
         )
@@ -66,7 +67,7 @@ def branched_logs(subject: Subject) -> Iterator[Fault]:
 def _choice(branch: OtherBranch, all_branches: Sequence[OtherBranch]) -> str:
     keep_options = [f"--keep {other.end.text()}" for other in all_branches if other is not branch]
     command = " ".join(["nsync key rotate --stolen", *keep_options])
-    return f"{branch}. To void these changes: '{command}'."
+    return f"{branch}. To invalidate these changes: '{command}'."
 
 
 def clone(subject: Subject) -> Iterator[Fault]:
@@ -210,8 +211,9 @@ def _leak_fault(leak: Leak) -> Fault:
     if leak.cause is Cause.TOOK_STATE:
         return Fault.advising(
             f"{leak.did}: an earlier nsync shared it and its content as open data, under the name of an erased record",
-            "The node retracts it, but others may have copies. A withdrawal asks them to delete these, and those of the"
-            " erased record too. To spare that, withdraw each DID in it instead (docs/operator/upgrading.md)",
+            "The node removes it from the shared namespace, but others may have copies. A withdrawal asks them to "
+            "delete these, and those of the erased record too. To spare that record, withdraw each DID in it instead "
+            "(docs/operator/upgrading.md)",
             f"nsync did withdraw {did}",
         )
     return Fault.advising(

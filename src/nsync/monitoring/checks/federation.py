@@ -194,7 +194,10 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
     for member in known_documents.charter().organisations if len(known_documents) else ():
         if not needs_manifest(known_documents, member.name):
             continue
-        text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
+        text = (
+            f"the replaced root keys of {member.name} can still add keys for its instances until a new one signs a "
+            "manifest"
+        )
         key_owner = heir_of(known_documents, member.name) or member.name
         if key_owner == own_organisation and has_new_heir(known_documents, member.name):
             yield Fault.advising(
@@ -217,7 +220,7 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
                 advice = "Give the file of one of them in place of its public key"
                 yield Fault.advising(text, advice, f"nsync charter roots {member.name} {keys}")
         else:
-            yield Fault.advising(text, f"That is up to {key_owner}", who=key_owner)
+            yield Fault.advising(text, f"That is the task of {key_owner}", who=key_owner)
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
@@ -234,9 +237,9 @@ def other_lines(subject: Subject) -> Iterator[Fault]:
     )
     if other.organisation(organisation) is None:
         advice = (
-            f"Members on that line refuse {organisation}, and call its key revoked. Ask the member that invited you"
-            " for a new invitation, once the members have agreed on a line. They may have to approve you again; your"
-            " keys and data stay"
+            f"Members on that line refuse {organisation}, and report its key as revoked. Ask the member that invited "
+            "you for a new invitation, once the members have agreed on a line. They may have to approve you again; "
+            "your keys and data stay"
         )
     else:
         advice = (

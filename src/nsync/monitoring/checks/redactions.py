@@ -32,7 +32,7 @@ def unfinished(subject: Subject) -> Iterator[Fault]:
         yield Fault.advising(
             f"the values of {counted(len(failed), 'segment')} are not removed here, since the approved request does not"
             " fit the log; the node's log names them",
-            "Their owner has to redact its DIDs again",
+            "The owner of the DIDs has to run 'nsync did redact' again",
         )
 
 

@@ -56,7 +56,7 @@ def named_in_documents(subject: Subject) -> Iterator[Fault]:
             listed = {file for file in listed if names.of(file.name) not in others}
         if not named and not listed:
             continue
-        advice = f"Take that out of its keys files and {ADDED}, or suspend the record"
+        advice = f"Take the name or address out of the document's keys files and {ADDED}, or suspend the record"
         if not listed and files.isdisjoint(named):
             advice = f"If the file is detached, 'nsync upload --publish {quote(str(record))}' removes its name"
         yield Fault(

@@ -90,9 +90,9 @@ def _too_few_orphaned(subject: Subject, copies_min: int) -> Iterator[Fault]:
         for dataset in _without_lost(subject, islice(rare, NAMED_MAX), comparisons.WITHOUT_BYTES):
             did = quote(str(dataset.did))
             yield Fault(
-                f"{_describe_count(dataset)}, and should have {copies_min}; its home {home} {absence}. To do: keep and"
-                " verify the files here, and ask a member that has a replica grant to run: nsync mirror add"
-                f" {did} --rse RSE",
+                f"{_describe_count(dataset)}, and should have {copies_min}; its owner {home} {absence}. To do: keep "
+                f"and verify the files here, and ask a member that has a replica grant to run: nsync mirror add {did} "
+                "--rse RSE",
                 f"nsync copies {did}",
             )
         more = sum(1 for _ in rare)  # `rare` is an iterator, of which the named ones are used up
@@ -161,7 +161,10 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
     asking for a new mirror, and the holdings are sorted with the fullest first."""
     members = len([organisation for organisation in settings.charter.organisations if not organisation.has_left])
     if dataset.copies == members and members < settings.copies_min:
-        return f"all members hold it, so invite another one, or set [nsync] copies_min = {members} and reload the node"
+        return (
+            f"all members have a copy, so invite another member, or set [nsync] copies_min = {members} and reload the "
+            "node"
+        )
     for holding in dataset.holdings:
         if not holding.is_whole and (advice := _how_to_complete(holding, dataset, settings)):
             return advice

@@ -90,7 +90,7 @@ class Staleness:
         if self._subject.schema_problem or self._subject.missing_triggers:
             return StaleReason(OLD, "the node does not notice changes in this Rucio; 'nsync status' says why")
         if self._captured is None:
-            return StaleReason(OLD, "the node has yet to read changes that can concern any dataset")
+            return StaleReason(OLD, "the node has not read all local changes yet, and they may concern any dataset")
         if job.has_old_basis(self._tx):
             return StaleReason(OLD, "RSEs, grants or members have changed since the node counted")
         return None

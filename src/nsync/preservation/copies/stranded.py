@@ -83,9 +83,10 @@ def warn_of(
     staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
     if not staying:
         dialogue.note(
-            f"Consider a succession first, since a departure rules it out for ever. Once {member.name} has left,"
-            " nobody can correct or withdraw its data, or allow a new mirror. An heir can take it over instead: 'nsync"
-            f" charter roots {member.name} --root KEY' (see docs/operator/ending.md)."
+            "Consider first whether another organisation should take over the data, since that is impossible after a "
+            f"departure. Once {member.name} has left, nobody can correct or withdraw its data, or allow a new mirror. "
+            f"An heir can take it over instead: 'nsync charter roots {member.name} --root KEY' (see "
+            "docs/operator/ending.md)."
         )
     # All data of the member are examined if they lose their home. With `storage_gone` they are too,
     # since the replicas of a silent instance are in no count.

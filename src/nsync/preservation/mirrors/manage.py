@@ -254,7 +254,8 @@ def _mirror(tx: RucioTransaction, request: MirrorRequest) -> Mirror:
         raise ConfigError(f"mirror {mirror.name} is being removed; run 'nsync mirror remove {mirror.name}' first")
     if mirror.is_left_behind:
         raise ConfigError(
-            f"mirror {mirror.name} only holds the rules from before a move; change the one that has moved"
+            f"mirror {mirror.name} only has the old rules of a mirror that has moved to other RSEs; change that "
+            "mirror instead"
         )
     return _with_options(mirror, request)
 
@@ -421,7 +422,7 @@ def _describe_plan(planned: MirrorPlan, rses: list[LocalRse], dialogue: Dialogue
     dialogue.note(f"  to copy:  {amount}, to {', '.join(rse.name for rse in rses)}, by rules of {mirror.account}")
     if (old := planned.left_behind) is not None:
         dialogue.note(
-            f"  it moves: its rules at {old.rse_expression} stay, as mirror {old.name}, until you remove that"
+            f"  the mirror moves: its rules at {old.rse_expression} stay, as mirror {old.name}, until you remove that"
         )
     if mirror.budget is not None:
         left_out = progress.amount_of([row for row in planned.after.values() if row.state == LEFT_OUT])

@@ -130,7 +130,10 @@ def short_datasets(tx: RucioTransaction, rows: Iterable[MirroredDataset]) -> lis
     """Reports the datasets that lack their data at their home, and so in each copy (R7.19)."""
     short = comparisons.short_records(tx.connection)
     sentences = [short[row.did] for row in rows if row.did in short]
-    fix = "the copy lacks the same files. When the home adds the files, the rule copies them, whatever the budget is"
+    fix = (
+        "the copy lacks the same files. When the owner of the dataset adds the files, the mirror's rule copies them, "
+        "whatever the budget is"
+    )
     return [MirrorProblem("incomplete", some_of(sentences, 1), fix)] if sentences else []
 
 
@@ -219,7 +222,10 @@ def _of_move(tx: RucioTransaction, old: Mirror) -> MirrorProblem:
     has_arrived = exists().where(is_same, RULES.c.id == of_new_mirror.rule_id, _IS_DONE).correlate(schema.mirrored)
     if named := _named(tx, old, _IS_RULED & ~has_arrived):
         text = f"mirror {new.name} moves to {new.rse_expression}, and does not have all files of {named} there"
-        fix = f"see 'nsync mirror list {new.name}'. Kept files and data that are not public do not move"
+        fix = (
+            f"see 'nsync mirror list {new.name}'. Kept files (which their owner no longer shares) and data that are "
+            "not public do not move"
+        )
         return MirrorProblem("left-behind", text, fix, is_note=True, names_list=True)
     text = f"mirror {new.name} has all these datasets at {new.rse_expression} now"
     fix = f"verify them with 'nsync verify'; then {removal} ends the old rules"
@@ -251,8 +257,8 @@ def _notes(tx: RucioTransaction, mirror: Mirror, in_status: bool) -> Iterator[Mi
     if named := _named(tx, mirror, is_private):
         text = f"not public any more: {named}. Any copies stay, and count against the budget"
         fix = (
-            "'nsync log DID' shows who changed it. 'nsync did release DID' unlocks kept files, and 'nsync mirror"
-            f" remove {mirror.name}' all copies"
+            "'nsync log DID' shows who changed it. 'nsync did release DID' unlocks the files that are kept although "
+            f"their owner has taken them out, and 'nsync mirror remove {mirror.name}' unlocks all copies"
         )
         yield MirrorProblem("not-public", text, fix, is_note=True)
 

@@ -42,7 +42,7 @@ from nsync.store.usable import Usability
 
 EXTRA_CONTENT = MirrorProblem(
     "not-public",
-    "this Rucio attaches files to it that are not shared in it",
+    "in this Rucio it contains files that its owner has not published in it",
     "detach what was attached here, or resolve what 'nsync conflict list' shows",
 )
 OVERLAP = "overlap"
@@ -134,8 +134,8 @@ def hidden_files(sums: Sums, did: Did) -> Optional[MirrorProblem]:
     files = counted(sum(hidden_by_scope.values()), "file")
     return MirrorProblem(
         "not-public",
-        f"it lists {files} of {some_of(sorted(hidden_by_scope))} that their home has not made public",
-        "ask their home to publish them, or the home of the dataset to detach them",
+        f"it lists {files} of {some_of(sorted(hidden_by_scope))} that their owner has not made public",
+        "ask their owner to publish them, or the owner of the dataset to detach them",
     )
 
 
@@ -145,8 +145,8 @@ def _taken_back(usability: Usability, did: Did) -> Optional[MirrorProblem]:
         return None
     return MirrorProblem(
         "not-public",
-        f"it holds {file}, which is suspended or withdrawn",
-        "ask its home to publish it again, or to detach it",
+        f"it contains {file}, which is suspended or withdrawn",
+        "ask the owner of that file to publish it again, or to detach it",
     )
 
 

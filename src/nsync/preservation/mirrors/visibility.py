@@ -47,8 +47,8 @@ def _ungranted(tx: RucioTransaction, dids: Iterable[Did], now_ms: int) -> Iterat
             )
         yield MirrorProblem(
             "no-grant",
-            f"others do not see or count the copies here of {some_of(sorted(scopes))}: {home_name} does not grant"
-            f" {me.name} the verb replica there",
+            f"others do not see or count the copies here of {some_of(sorted(scopes))}: {home_name} has given "
+            f"{me.name} no replica grant there",
             fix,
             is_note=True,
         )

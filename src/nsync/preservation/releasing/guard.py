@@ -150,8 +150,8 @@ class CopyGuard:
         if loss.last and loss.withdrawn == loss.last:
             others = f". That also leaves {counted(loss.second, 'other file')} with one copy" if loss.second else ""
             raise ConfigError(
-                f"{self._refusal}: {risk(loss)}. Their home has withdrawn them, so add --last-copies to delete"
-                f" them{others}"
+                f"{self._refusal}: {risk(loss)}. Their owner has withdrawn them, so add --last-copies to delete "
+                f"them{others}"
             )
         if loss.last:
             option = "--last-copies to accept that they may be lost"

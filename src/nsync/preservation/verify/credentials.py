@@ -85,7 +85,10 @@ def _rucios_token(rse: str) -> Optional[str]:
         if rses.get_rse_attribute(rse_id, "oidc_support", session=session) is not True:
             return None
         if not own_instance.vouches_for(session, rse_id):
-            _log.warning(f"{rse} gets no token despite oidc_support; if you trust it, set its attribute {VOUCHED}")
+            _log.warning(
+                f"{rse} has oidc_support, but nsync sends it no token; if you trust that storage, set its attribute "
+                f"{VOUCHED}"
+            )
             return None
     token: Optional[str] = _given_token() or oidc.request_token(
         rses.determine_audience_for_rse(rse_id), rses.determine_scope_for_rse(rse_id, ["storage.read"])

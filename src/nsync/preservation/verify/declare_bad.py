@@ -98,7 +98,10 @@ def why_distrusted(tx: RucioTransaction, bad: FileCopy, source: LocalRse) -> Opt
     if owner and tx.catalogue.rulings.may(owner, bad.did.scope, bad.did.name, "replica").effective:
         return None
     grant = f"nsync grant add {source.fact.instance} {bad.did.scope} replica"
-    return f"its grant is revoked, and a checksum cannot detect a forgery; if the home trusts it, it runs '{grant}'"
+    return (
+        "its replica grant is revoked, and a checksum cannot detect a forgery; if the owner of the data trusts that "
+        f"holder, the owner runs '{grant}'"
+    )
 
 
 def why_not_from(tx: RucioTransaction, bad: FileCopy, target: LocalRse, source: LocalRse) -> Optional[str]:

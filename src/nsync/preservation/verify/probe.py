@@ -439,7 +439,7 @@ class Examination:
             client.stat(f"{pfn[: -len(NO_SUCH_FILE)] if _is_long(pfn) else pfn}{NO_SUCH_FILE}")
         except (FileAbsent, AccessRefused):
             return
-        raise StorageDown(f"it gives an answer for any name, such as a login page; look at {pfn}")
+        raise StorageDown(f"it also answers for a file that does not exist, perhaps with a login page; look at {pfn}")
 
     def _read(self, client: ProtocolClient, pfn: str) -> _Reading:
         """Reads a file and computes its checksums. It stops one byte after the expected size, which

@@ -31,7 +31,7 @@ _ATTRIBUTES = models.RSEAttrAssociation.__table__
 
 
 def foreign_columns(stated: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the columns of `rses` for a foreign RSE with these stated attributes, except
+    """Returns the columns of `rses` for a foreign RSE with these published attributes, except
     `availability_read`. Each replica has its own path, and nothing is ever written there."""
     return {
         **dict.fromkeys(("deterministic", "availability_write", "availability_delete"), False),

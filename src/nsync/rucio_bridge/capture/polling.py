@@ -70,7 +70,7 @@ class PollingSettings(NamedTuple):
     interval_s: float
     """The time from the beginning of one sweep to the next."""
     overlap_s: float
-    """How far before the beginning of the last sweep a sweep starts to read stamps."""
+    """How far before the beginning of the last sweep a sweep starts to read timestamps."""
 
 
 class Poller:
