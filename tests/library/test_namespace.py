@@ -61,7 +61,7 @@ def test_who_lost_is_told(stores: tuple[Namespace, Namespace]) -> None:
 
 def test_what_cannot_be_done_says_why(stores: tuple[Namespace, Namespace]) -> None:
     atlas, _ = stores
-    with pytest.raises(KeyError, match="shows no atlas:nothing"):
+    with pytest.raises(KeyError, match="has no atlas:nothing"):
         atlas["atlas:nothing"]
     with pytest.raises(ValueError, match="write scope:name"):
         atlas["nothing"]

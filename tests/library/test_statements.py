@@ -95,10 +95,10 @@ WITHOUT_EFFECT = {
     "no member owns the scope 'lhcb'.*\n  Your scopes begin with 'atlas'(.*\n)+and 29 more": list(
         release("lhcb:f", "lhcb:d")
     ),
-    "shows no atlas.o:typo(.*\n)+and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
+    "has no atlas.o:typo(.*\n)+and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
     "until the owner of the scope publishes close": [nsync.close(D), *release("atlas.o:g")],
-    "shows no RSE TAPE of atlas": nsync.replica(F, "TAPE"),
-    "shows no atlas.o:x": set_metadata("atlas.o:x", "a", 1),
+    "has no RSE TAPE of atlas": nsync.replica(F, "TAPE"),
+    "has no atlas.o:x": set_metadata("atlas.o:x", "a", 1),
     IDENTITY_RULE: file(F, 99),
     "it stays a file of 0 bytes": file(F, 0, md5="00" * 16),
     TYPES_RULE: attach(C, F),

@@ -182,14 +182,14 @@ def test_a_replica_can_get_its_state_in_the_call_that_states_it(atlas, count):
 
 def test_an_rse_can_be_removed_after_what_is_said_of_it_but_not_before(atlas):
     atlas.publish(release(), file(NEW, 1))
-    with pytest.raises(nsync.NoEffect, match="shows no RSE DISK"):
+    with pytest.raises(nsync.NoEffect, match="has no RSE DISK"):
         atlas.publish(NO_DISK, replica(NEW, "DISK"))
     atlas.publish(nsync.rse("DISK", "https://example.org/new"), replica(NEW, "DISK"), BAD, NO_DISK)
     assert not atlas.rses()
 
 
 def test_what_a_grantee_says_of_a_missing_did_does_not_pass_as_waiting_for_the_home(atlas, cms):
-    with pytest.raises(nsync.NoEffect, match=f"shows no {NEW}"):
+    with pytest.raises(nsync.NoEffect, match=f"has no {NEW}"):
         cms.publish(dataset(D), opendata(NEW, "PUBLIC"))
     assert D not in cms
 

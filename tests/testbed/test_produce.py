@@ -166,4 +166,4 @@ def test_rucio_accepts_the_names_of_other_experiments(bed: Layout, profile: str)
 def test_the_producer_says_that_sqlite_takes_no_documents(bed: Layout) -> None:
     with begin(bed, "--count", 1, "--seed", 6, "--no-bytes") as producer:
         _, errors = producer.communicate(timeout=300)
-    assert (producer.returncode, "The releases of cms have no title" in errors) == (0, True), errors
+    assert (producer.returncode, "The records of cms have no title" in errors) == (0, True), errors

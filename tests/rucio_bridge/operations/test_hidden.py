@@ -61,7 +61,7 @@ def test_what_is_needed_here_or_is_ones_own_is_not_hidden(pair: list[Instance]) 
         cms.bridge.hide(D1, cms.now_ms)
     with pytest.raises(ConfigError, match="belongs to atlas itself"):
         atlas.bridge.hide(D1, atlas.now_ms)
-    with pytest.raises(ConfigError, match="shows no atlas:none"):
+    with pytest.raises(ConfigError, match="has no atlas:none"):
         cms.bridge.hide(Did("atlas", "none"), cms.now_ms)
     with pytest.raises(ConfigError, match="is not hidden here"):
         cms.bridge.unhide(D1)

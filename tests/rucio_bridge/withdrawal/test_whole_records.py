@@ -71,7 +71,7 @@ def test_own_content_leaves_and_returns_with_its_record(pair, links_max):
 def test_several_records_take_what_they_share_and_a_restored_home_undoes_one(pair, machines):
     atlas, cms = pair
     backup = machines.back_up(atlas)
-    with pytest.raises(ConfigError, match="shows no atlas:typo"):
+    with pytest.raises(ConfigError, match="has no atlas:typo"):
         taking(atlas, C, Did("atlas", "typo")).withdraw("", with_content=True)
     assert C in atlas.catalogue()
     taking(atlas, C, E).withdraw("", with_content=True)
