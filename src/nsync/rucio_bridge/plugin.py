@@ -97,7 +97,10 @@ class NsyncDidMeta(DidMetaPlugin):  # type: ignore[misc]  # Rucio's classes are 
         return False
 
 
-NsyncDidMeta.__abstractmethods__ = frozenset()  # or a Rucio whose plugins have one more method would not start
+# Each server and daemon of Rucio makes an instance of this class when it starts. If a later Rucio
+# gave its plugins one more abstract method, none of them would start any more, because of a plugin
+# that only shows values. So the class counts as complete. Rucio's own interface is not changed.
+NsyncDidMeta.__abstractmethods__ = frozenset()
 
 
 def _refuse(what: str) -> NoReturn:

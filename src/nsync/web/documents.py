@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from rucio.core import opendata
 from rucio.core.did import list_files
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import select
@@ -23,18 +22,14 @@ from nsync.records.versions import copied_links, link_in, predecessors_in, with_
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.host.opendata_tables import OpenData, OpenDataDocument
 from nsync.rucio_access.tables.metadata import supports_json
-from nsync.web import rucio_calls
 from nsync.web.auth.rights import DidName
+from nsync.web.error_responses import denial
 from nsync.web.uploads import versions
 
 
-def guard() -> None:
-    """Puts the steps around Rucio's functions."""
-    rucio_calls.wrap(opendata, "update_opendata_did", _as_version, everywhere=False, optional=["state"])
-    rucio_calls.wrap(opendata, "update_opendata_meta", _with_true_names)
-
-
-def _as_version(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+def check_version(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+    """Updates open data with their stored predecessor. Refuses to publish a draft that an upload
+    would not publish as a version."""
     session, did = arguments["session"], {"scope": arguments["scope"], "name": arguments["name"]}
     if isinstance(given := arguments.get("meta"), dict) and ADDED in given and supports_json(session):
         stored = session.scalar(select(OpenDataDocument.meta).filter_by(**did).with_for_update())
@@ -50,11 +45,12 @@ def _as_version(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
     with searching_schema(session.connection()):
         files = (f"{file['scope'].external}:{file['name']}" for file in list_files(**did, session=session))
         if was_draft and (why := versions.why_not_public(session, record, document, files)) is not None:
-            raise rucio_calls.refusal(f"{record} is not published: {why}")
+            raise denial(f"{record} is not published: {why}")
     return result
 
 
-def _with_true_names(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+def keep_true_names(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+    """Replaces a document, and adds the stored true names and links to the new one."""
     given, session = arguments["meta"], arguments["session"]
     if not isinstance(given, dict) or ADDED in given:  # Rucio refuses what is no object
         return update(**arguments)

@@ -6,7 +6,7 @@ import logging
 import math
 
 import flask
-from rucio.common.exception import InvalidObject, RucioException
+from rucio.common.exception import AccessDenied, InvalidObject, RucioException
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
 
 from nsync.web import malformed
@@ -55,3 +55,16 @@ def try_again(error: OverLimit, is_guest: bool = False) -> flask.Response:
 def retry_after(error: OverLimit) -> dict[str, str]:
     """Returns the headers that say when to ask again."""
     return {"Retry-After": str(max(1, math.ceil(error.wait_s))), "Access-Control-Expose-Headers": "Retry-After"}
+
+
+def denial(text: str) -> AccessDenied:
+    """Returns the error with which a wrapper of one of Rucio's functions ends the request."""
+    flask.g.nsync_is_refused = True
+    return AccessDenied(text)
+
+
+def with_status(response: flask.Response) -> flask.Response:
+    """Gives a denial its status. Rucio's views that expect none answer 400 or 500."""
+    if flask.g.get("nsync_is_refused"):
+        response.status_code = 403
+    return response

@@ -23,14 +23,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, Optional
 from weakref import WeakKeyDictionary
 
 import flask
 from rucio.common.types import InternalAccount
 from rucio.common.utils import is_archive
-from rucio.core import did, did_meta_plugins, opendata, replica
 from rucio.core.account import has_account_attribute
 from rucio.db.sqla import models
 from rucio.gateway.permission import has_permission
@@ -45,8 +44,8 @@ from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import common_scope_of, is_parked, is_shared
 from nsync.store import schema
 from nsync.store.transaction import Transaction
-from nsync.web import rucio_calls
 from nsync.web.auth.rights import DidName, conditions_for
+from nsync.web.error_responses import denial
 
 ATTRIBUTE = "nsync"
 """Marks own accounts that can use the grants of other organisations, if it is True."""
@@ -76,7 +75,7 @@ class Writer:
         for scope in sorted(set(scopes)):
             if self.is_barred(scope):
                 command = f"{release.set_command('account attribute')} {self.account.external} --key {ATTRIBUTE}"
-                raise rucio_calls.refusal(
+                raise denial(
                     f"this would change {what} in {scope}, which belongs to another member. To let your account use"
                     f" this instance's grant there, ask for: {command} --value True"
                 )
@@ -95,7 +94,7 @@ class Writer:
             issuer = self.account.external
             asked = {"scope": scope.external, "name": name, "key": key, "value": value, "issuer": issuer}
             if not has_permission(issuer, "set_metadata", asked, session=self.session).allowed:
-                raise rucio_calls.refusal(
+                raise denial(
                     f"this would change the shared DID {scope.external}:{name}, whose metadata {issuer} may not set"
                 )
 
@@ -149,19 +148,42 @@ def _is_private(connection: Connection, scope: str) -> bool:
     return not any(connection.scalar(query) for query in queries)
 
 
-# ---- what each function changes
+# ---- what each function changes; web.replacements puts these checks before them
 
 
-def _named(writer: Writer, arguments: Arguments) -> None:
+def _before_rucio(check: Callable[[Writer, Arguments], None]) -> Callable[[Callable[..., Any], Arguments], Any]:
+    """Turns a check into a wrapper, which runs the check and then Rucio's function."""
+
+    def wrapper(function: Callable[..., Any], arguments: Arguments) -> Any:
+        # Rucio's views name the account. Those of nsync do not, and ask a `Writer` themselves.
+        environ, session = flask.request.environ, arguments.get("session")
+        if environ.get("issuer") is not None:
+            assert session is not None, "Rucio's gateway begins each transaction"
+            writer: Optional[Writer] = flask.g.get("nsync_writer")
+            if writer is None or writer.session is not session:
+                writer = flask.g.nsync_writer = Writer(session, InternalAccount(environ["issuer"], vo=environ["vo"]))
+            check(writer, arguments)
+        return function(**arguments)
+
+    return wrapper
+
+
+@_before_rucio
+def check_named_did(writer: Writer, arguments: Arguments) -> None:
+    """Checks the DID that the arguments name."""
     writer.check([arguments["scope"].external])
 
 
-def _listed(writer: Writer, arguments: Arguments) -> None:
+@_before_rucio
+def check_listed_dids(writer: Writer, arguments: Arguments) -> None:
+    """Checks each DID of the argument `dids`."""
     writer.check(item["scope"].external for item in arguments["dids"])
 
 
-def _metadata(writer: Writer, arguments: Arguments) -> None:
-    _named(writer, arguments)
+@_before_rucio
+def check_metadata(writer: Writer, arguments: Arguments) -> None:
+    """Checks the DID, and with `recursive` its children."""
+    writer.check([arguments["scope"].external])
     if not arguments.get("recursive") or writer.account.external == "root":
         return
     values = {arguments["key"]: arguments["value"]} if "key" in arguments else dict(arguments["meta"])
@@ -176,24 +198,32 @@ def _metadata(writer: Writer, arguments: Arguments) -> None:
         writer.check_shared(select(_CONTENT.child_scope, _CONTENT.child_name).filter_by(**parent), key, values[key])
 
 
-def _deleted_key(writer: Writer, arguments: Arguments) -> None:
-    _named(writer, arguments)
+@_before_rucio
+def check_deleted_key(writer: Writer, arguments: Arguments) -> None:
+    """Checks the DID, and asks the policy, which Rucio does not."""
+    writer.check([arguments["scope"].external])
     named = select(literal(arguments["scope"].internal), literal(arguments["name"]))
     writer.check_shared(named, arguments["key"], None)
 
 
-def _attachments(writer: Writer, arguments: Arguments) -> None:
+@_before_rucio
+def check_attachments(writer: Writer, arguments: Arguments) -> None:
+    """Checks each parent, and the files that Rucio would create in an archive."""
     for attachment in arguments["attachments"]:
-        _named(writer, attachment)
+        writer.check([attachment["scope"].external])
         if is_archive(attachment["name"]):
             _check_existing(writer, attachment["dids"], _DID, "a new file")
 
 
-def _added_replicas(writer: Writer, arguments: Arguments) -> None:
+@_before_rucio
+def check_added_replicas(writer: Writer, arguments: Arguments) -> None:
+    """Checks the files that Rucio would create."""
     _check_existing(writer, arguments["files"], _DID, "a new file")
 
 
-def _deleted_replicas(writer: Writer, arguments: Arguments) -> None:
+@_before_rucio
+def check_deleted_replicas(writer: Writer, arguments: Arguments) -> None:
+    """Checks the files that Rucio would delete with their last replica."""
     is_elsewhere = _REPLICA.rse_id != arguments["rse_id"]
     _check_existing(writer, arguments["files"], _REPLICA, "a file, by its last replica,", is_elsewhere)
 
@@ -206,38 +236,3 @@ def _check_existing(writer: Writer, files: Iterable[Arguments], table: Any, what
         names = writer.session.scalars(select(table.name).where(part, *conditions))
         barred -= {DidName(scope, name) for name in names}
     writer.check((file.scope for file in barred), what)
-
-
-_CHECKS: dict[tuple[Any, str], Callable[[Writer, Arguments], None]] = {
-    (did, "add_dids"): _listed,
-    (did, "resurrect"): _listed,
-    (did, "attach_dids_to_dids"): _attachments,
-    (did, "detach_dids"): _named,
-    (did, "set_status"): _named,
-    (did_meta_plugins, "set_metadata"): _metadata,
-    (did_meta_plugins, "set_metadata_bulk"): _metadata,
-    (did_meta_plugins, "delete_metadata"): _deleted_key,
-    (opendata, "add_opendata_did"): _named,
-    (opendata, "update_opendata_did"): _named,
-    (opendata, "delete_opendata_did"): _named,
-    (replica, "add_replicas"): _added_replicas,
-    (replica, "delete_replicas"): _deleted_replicas,
-}
-
-
-def guard() -> None:
-    """Puts the checks before Rucio's functions."""
-    for (module, name), check in _CHECKS.items():
-        rucio_calls.wrap(module, name, partial(_checked, check), optional=["recursive"] if check is _metadata else [])
-
-
-def _checked(check: Callable[[Writer, Arguments], None], function: Callable[..., Any], arguments: Arguments) -> Any:
-    # Rucio's views name the account. Those of nsync do not, and ask a `Writer` themselves.
-    environ, session = flask.request.environ, arguments.get("session")
-    if environ.get("issuer") is not None:
-        assert session is not None, "Rucio's gateway begins each transaction"
-        writer: Optional[Writer] = flask.g.get("nsync_writer")
-        if writer is None or writer.session is not session:
-            writer = flask.g.nsync_writer = Writer(session, InternalAccount(environ["issuer"], vo=environ["vo"]))
-        check(writer, arguments)
-    return function(**arguments)

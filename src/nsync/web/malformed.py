@@ -19,7 +19,6 @@ from typing import Any, Optional
 import flask
 from rucio.common.exception import InvalidObject
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask
-from sqlalchemy import Engine, event
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.exc import DataError, StatementError
 
@@ -155,15 +154,9 @@ def _check_type(name: str, value: Any) -> None:
 # ---- answers
 
 
-def watch_databases() -> None:
-    """Notes from now on which requests have values that a database refuses. Rucio answers these as
-    it answers an outage, and its views hand the error to nobody. So this listener is on all engines
-    of the server. It changes no error, and notes only those of nsync's requests."""
-    if not event.contains(Engine, "handle_error", _note):
-        event.listen(Engine, "handle_error", _note)
-
-
-def _note(context: ExceptionContext) -> None:
+def note_error(context: ExceptionContext) -> None:
+    """Notes whether a database has refused a value of the present request, or is down. It listens
+    to all engines of the server. It changes no error, and notes only those of watched requests."""
     if not flask.has_request_context() or context.is_pre_ping:
         return
     code = getattr(context.original_exception, "sqlstate", None) or ""

@@ -7,17 +7,13 @@ So one policy package serves all releases, and Rucio's generic one allows only a
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 import flask
 from rucio.common.exception import AccessDenied
 from rucio.db.sqla.session import get_engine
-from rucio.gateway import opendata, permission
+from rucio.gateway import permission
 from sqlalchemy.orm import Session
-
-from nsync.rucio_access.host import release
-from nsync.web import rucio_calls
 
 _ASKED = {
     "add": ("scope", "name"),
@@ -27,14 +23,8 @@ _ASKED = {
 """The arguments that the policy gets, by the first word of the action."""
 
 
-def guard() -> None:
-    """Puts the question before Rucio's functions, unless they ask it themselves."""
-    if release.lets_anybody_publish():
-        for verb in _ASKED:
-            rucio_calls.wrap(opendata, f"{verb}_opendata_did", partial(_permitted, verb))
-
-
-def _permitted(verb: str, function: Callable[..., Any], arguments: Mapping[str, Any]) -> Any:
+def ask_policy(verb: str, function: Callable[..., Any], arguments: Mapping[str, Any]) -> Any:
+    """Calls Rucio's function if the site's policy allows it. Raises AccessDenied otherwise."""
     issuer, vo = flask.request.environ["issuer"], flask.request.environ["vo"]
     asked = {name: arguments.get(name) for name in _ASKED[verb]}
     with Session(get_engine()) as session:  # Rucio's pool, so that no suspension waits for guests

@@ -1,4 +1,4 @@
-"""Lists the paths and hooks that nsync adds to Rucio's REST server. web.server loads them."""
+"""Lists the paths that nsync adds to Rucio's REST server. web.server loads them."""
 
 from __future__ import annotations
 
@@ -6,28 +6,14 @@ import logging
 
 from flask import Blueprint, Response, request
 from rucio.common.config import config_get
-from rucio.common.constants import DEFAULT_VO
 from rucio.common.exception import DatabaseException
 from rucio.web.rest.flaskapi.v1.common import response_headers
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.web import (
-    did_paths,
-    documents,
-    error_responses,
-    granted_scopes,
-    listing_cache,
-    malformed,
-    opendata_permission,
-    rucio_calls,
-    stock_downloads,
-    storage_credentials,
-)
-from nsync.web.guests import login, permission, request_filter
+from nsync.web import error_responses, replacements
+from nsync.web.guests import login
 from nsync.web.limits import turns
-from nsync.web.presence import Presence
 from nsync.web.public import routes as public
-from nsync.web.public import rucio_listing
 from nsync.web.query import views
 from nsync.web.uploads import views as uploads
 
@@ -48,38 +34,16 @@ def _rucio_headers(response: Response) -> Response:
     return response if public.NAME in (request.blueprint or "").split(".") else response_headers(response)
 
 
-def hook_into_rucio() -> None:
-    """Makes the changes to Rucio that no blueprint can make. Raises an error if Rucio lacks a name
-    that a guard needs."""
-    permission.guard(DEFAULT_VO)
-    did_paths.tell_rucio()
-    opendata_permission.guard()
-    granted_scopes.guard()
-    documents.guard()
-    storage_credentials.guard()
-    stock_downloads.guard()
-    malformed.watch_databases()
-
-
 def blueprint() -> Blueprint:
     """Returns the Flask blueprint of nsync.
 
     It has the paths for logging in at other instances, for questions about the shared namespace,
-    and for readers without an account. It also checks each request of the server.
+    and for readers without an account. It also has the hooks that check each request.
     """
     _set_log_level()
     turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
-    made.before_app_request(stock_downloads.enter)
-    made.before_app_request(request_filter.enter)
-    made.before_app_request(rucio_listing.ask_gate)
-    made.before_app_request(listing_cache.refresh)
-    made.after_app_request(stock_downloads.leave)
-    made.after_app_request(request_filter.leave)
-    made.after_app_request(rucio_calls.with_status)
-    made.after_app_request(rucio_listing.filter_answer)
-    made.after_app_request(Presence().after_request)
-    made.teardown_app_request(turns.end)
+    replacements.add_hooks(made)
     made.after_request(_rucio_headers)
     made.register_error_handler(SQLAlchemyError, error_responses.failure)
     made.register_error_handler(DatabaseException, error_responses.failure)

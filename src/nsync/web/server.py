@@ -23,11 +23,11 @@ def blueprint() -> Blueprint:
     """Installs the guards, and returns the Flask blueprint that Rucio's server registers. It needs
     no database. Raises ConfigurationError, as Rucio does for any endpoint that it cannot load."""
     try:
-        from nsync.web import routes
+        from nsync.web import replacements, routes
 
         made = routes.blueprint()
         Flask(__name__).register_blueprint(made)  # Flask finds a wrong rule only here
-        routes.hook_into_rucio()
+        replacements.install()
     except Exception as cause:
         raise ConfigurationError(_NOT_LOADED.format(cause=cause)) from cause
     return made

@@ -18,9 +18,7 @@ from typing import Any
 
 import flask
 from rucio.core.rse import get_rse_attribute, get_rse_protocols
-from rucio.gateway import replica
 
-from nsync.web import rucio_calls
 from nsync.web.auth.accounts import reading
 from nsync.web.storage_credentials import is_vouched_for
 
@@ -40,11 +38,6 @@ _COMMANDS = ("rucio::download", "rucio::get", "rucio::upload")
 no list."""
 
 _Json = dict[str, Any]
-
-
-def guard() -> None:
-    """Puts the filter before Rucio's list of replicas."""
-    rucio_calls.wrap(replica, "list_replicas", _list_replicas, optional=["resolve_parents"])
 
 
 def enter() -> None:
@@ -77,7 +70,8 @@ def leave(response: flask.Response) -> flask.Response:
     return response
 
 
-def _list_replicas(list_replicas: Callable[..., Iterator[_Json]], arguments: dict[str, Any]) -> Iterator[_Json]:
+def list_safe_replicas(list_replicas: Callable[..., Iterator[_Json]], arguments: dict[str, Any]) -> Iterator[_Json]:
+    """Lists replicas. A download with a JWT gets only addresses at which its token is safe."""
     files = list_replicas(**arguments)
     # Of the clients and commands of Rucio 38 to 42, only the download asks for both.
     is_download = arguments.get("resolve_parents") and "metalink" in flask.request.headers.get("Accept", "")

@@ -11,36 +11,26 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import flask
-from rucio.core import credential, opendata
 
-from nsync.rucio_access.host import release
 from nsync.rucio_access.host.vouching import VOUCHED
 from nsync.rucio_access.tables import own_instance
-from nsync.web import rucio_calls
 from nsync.web.auth.accounts import reading
+from nsync.web.error_responses import denial
 
 
-def guard() -> None:
-    """Puts the checks before Rucio's functions."""
-    rucio_calls.wrap(credential, "get_signed_url", _signed_url)
-    if release.makes_eos_tokens():
-        rucio_calls.wrap(opendata, "list_replicas", _noting_rses, everywhere=False)
-        rucio_calls.wrap(opendata, "_generate_download_urls", _download_urls)
-
-
-def _signed_url(sign: Callable[..., str], arguments: dict[str, Any]) -> str:
+def sign_if_trusted(sign: Callable[..., str], arguments: dict[str, Any]) -> str:
     """Returns a signed URL. A list of replicas gets the plain one in its place."""
     if is_vouched_for(arguments["rse_id"]):
         return sign(**arguments)
     if flask.request.blueprint == "credentials":
-        raise rucio_calls.refusal(
+        raise denial(
             "this Rucio signs no URL for an imported RSE or that of another member, unless the RSE has the attribute"
             f" {VOUCHED}"
         )
     return str(arguments["url"])
 
 
-def _noting_rses(list_replicas: Callable[..., Any], arguments: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def note_rses(list_replicas: Callable[..., Any], arguments: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yields the replicas of a listing, and notes the RSE of each address. Rucio has forgotten it
     when it makes the tokens."""
     rse_ids = flask.g.setdefault("nsync_rse_of_address", {})
@@ -49,7 +39,8 @@ def _noting_rses(list_replicas: Callable[..., Any], arguments: dict[str, Any]) -
         yield replica
 
 
-def _download_urls(with_tokens: Callable[..., list[str]], arguments: dict[str, Any]) -> list[str]:
+def make_trusted_urls(with_tokens: Callable[..., list[str]], arguments: dict[str, Any]) -> list[str]:
+    """Returns addresses with EOS tokens, but only for the RSEs that this site trusts."""
     rse_ids = flask.g.get("nsync_rse_of_address", {})
     return with_tokens([uri for uri in arguments["uris"] if uri in rse_ids and is_vouched_for(rse_ids[uri])])
 

@@ -15,7 +15,7 @@ import pytest
 import rucio
 
 from nsync.rucio_access.host import assumptions, release
-from nsync.web import routes
+from nsync.web import server
 from tests.support.bridge.kept_copies import found
 from tests.support.databases.instances import Instance
 from tests.support.documentation import ROOT
@@ -86,7 +86,7 @@ def test_each_tested_release_is_as_nsync_assumes(tested: str) -> None:
 
 
 def test_the_assumptions_have_each_function_that_the_server_replaces() -> None:
-    routes.hook_into_rucio()
+    server.blueprint()
     modules = [module for name, module in list(sys.modules.items()) if name.startswith("rucio.")]
     values = [value for module in modules for value in vars(module).values() if isinstance(value, FunctionType)]
     wrapped = {f"{value.__module__}:{value.__name__}" for value in values if hasattr(value, "_nsync_wrapper")}

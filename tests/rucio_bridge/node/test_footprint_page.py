@@ -113,27 +113,31 @@ def contents():
     found = {(name, key): value for name, module in modules.items() for key, value in vars(module).items()}
     return {**found, (permission.__name__, "permission"): permission.permission_modules["def"]}
 
-before = contents()
-from nsync.web import server
+def changed(before):
+    after = contents()
+    return [place for place in before if after[place] is not before[place]]
+
+at_first = contents()
+from nsync.web import replacements, routes
 app = flask.Flask("rucio")
-app.register_blueprint(server.blueprint())
-after = contents()
-hooks = app.before_request_funcs[None] + app.after_request_funcs[None] + app.teardown_request_funcs[None]
-changed = {place for place in before if after[place] is not before[place]}
-wrapped = {place for place in changed if hasattr(after[place], "_nsync_wrapper")}  # also where they are imported
-print(len(hooks), *{module for module, _ in changed - wrapped}, *{after[place].__module__ for place in wrapped})
+app.register_blueprint(routes.blueprint())
+assert changed(at_first) == [], changed(at_first)
+replacements.install()
+assert len(changed(at_first)) > 20
+installed = contents()
+replacements.install()
+assert changed(installed) == [], changed(installed)
+print(len(app.before_request_funcs[None] + app.after_request_funcs[None] + app.teardown_request_funcs[None]))
 """
-"""Prints the number of hooks on each request, and the modules in which nsync replaces a value."""
+"""Fails if anything but the table replaces a value in Rucio's modules, or if the table does so
+twice. Prints the number of hooks on each request."""
 
 
 @pytest.mark.long
-def test_the_server_gets_the_hooks_and_replacements_of_the_page(template_database: Path) -> None:
+def test_the_server_gets_the_hooks_of_the_page_and_only_the_replacements_of_the_table(template_database: Path) -> None:
     done = subprocess.run([sys.executable, "-c", LOAD_INTO_RUCIO], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    hooks, *changed_modules = done.stdout.split()
-    changes = " ".join(change for change, _, _ in rows_of("nsync"))
-    assert f"adds {hooks} hooks" in changes
-    assert set(changed_modules) == {name for name in names_in(changes) if name.startswith("rucio.")}
+    assert f"adds {done.stdout.strip()} hooks" in " ".join(change for change, _, _ in rows_of("nsync"))
 
 
 # ---- what it writes

@@ -20,7 +20,6 @@ from typing import Any, Optional, Union
 import flask
 from rucio.common.exception import DatabaseException
 from rucio.common.types import InternalAccount
-from rucio.core import permission
 from rucio.core.permission import PermissionResult
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
@@ -74,14 +73,6 @@ class Guarded:
         if answer is None or answer or action not in VERBS:
             return answer
         return _is_granted_here(session, issuer, action, kwargs) or answer
-
-
-def guard(vo: str) -> None:
-    """Wraps the permission module of `vo` in `Guarded`. Does nothing if it is wrapped already."""
-    if vo not in permission.permission_modules:
-        permission.load_permission_for_vo(vo)
-    if not isinstance(permission.permission_modules[vo], Guarded):
-        permission.permission_modules[vo] = Guarded(permission.permission_modules[vo])
 
 
 def _guest_may(action: str, session: Session) -> bool:
