@@ -40,6 +40,7 @@ from nsync.rucio_access.host import release
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.tables import own_instance
 from nsync.rucio_access.tables.accounts import account_of, owner_of_scope
+from nsync.rucio_access.tables.own_instance import OwnInstance
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import common_scope_of, is_parked, is_shared
 from nsync.store import schema
@@ -122,30 +123,47 @@ def uses_grants(session: Session, issuer: InternalAccount) -> bool:
 
 
 def _is_granted(session: Session, scope: str) -> bool:
-    """Tells whether the node would state a change in this scope by another organisation's grant."""
+    """Tells whether the node would publish a change in this scope by another organisation's grant.
+
+    For example, atlas has granted cms a verb in `atlas.shared`. At cms, that scope is then granted.
+    The other scopes of atlas are not, and neither are the local scopes of cms.
+    """
     own_until_s = _OWN_UNTIL_S.setdefault(session.get_bind(), {})
     if time.monotonic() < own_until_s.get(scope, 0):
         return False
-    if (owner := owner_of_scope(session, scope)) is None:
-        return False  # Rucio refuses the request
-    with searching_schema(connection := session.connection()):
-        if (own := own_instance.read(connection)) is not None:
-            common = stored_swaps(connection).get(scope, scope)
-            home = own.charter.home(common)
-            is_foreign = home is not None and home.name != own.me.organisation
-            if is_foreign and (owner.external.startswith(account_of("")) or not _is_private(connection, common)):
-                return bool(Transaction(connection, own.charter).catalogue.rulings.granted_scopes(own.me, common))
+    owner = owner_of_scope(session, scope)
+    if owner is None:
+        return False  # there is no such scope, and Rucio refuses the request
+
+    connection = session.connection()
+    with searching_schema(connection):
+        here = own_instance.read(connection)
+        if here is not None:  # otherwise this Rucio is in no federation yet
+            common_name = stored_swaps(connection).get(scope, scope)  # `scope_map` may have renamed it
+            if _is_foreign(connection, here, common_name, owner):
+                # This answer is not remembered, so that a new grant is guarded at once.
+                rulings = Transaction(connection, here.charter).catalogue.rulings
+                return bool(rulings.granted_scopes(here.me, common_name))
     own_until_s[scope] = time.monotonic() + OWN_SCOPE_S
     return False
 
 
-def _is_private(connection: Connection, scope: str) -> bool:
-    """Tells whether a scope of a local account has only the name of the foreign one: it is not
-    shared, and no foreign DID was written there before the account got it."""
-    shared, shown = schema.shared_scope.c, schema.did.c
-    is_written = (shown.scope == scope) & shown.type.is_not(None) & ~is_parked(shown.scope, shown.name)
-    queries = (select(shared.scope).where(shared.scope == scope), select(shown.name).where(is_written).limit(1))
-    return not any(connection.scalar(query) for query in queries)
+def _is_foreign(connection: Connection, here: OwnInstance, scope: str, owner: InternalAccount) -> bool:
+    """Tells whether a scope of this Rucio is that of another member. A private scope, which only
+    has the name of one, is not."""
+    home = here.charter.home(scope)
+    if home is None or home.name == here.me.organisation:
+        return False
+    if owner.external.startswith(account_of("")):
+        return True  # nsync has made it for the data of its home
+
+    # A local account owns it. Then it is private, unless this site shares it as a whole, or the
+    # node wrote foreign DIDs into it before that account got it.
+    shared, listed = schema.shared_scope.c, schema.did.c
+    if connection.scalar(select(shared.scope).where(shared.scope == scope)):
+        return True
+    is_written = (listed.scope == scope) & listed.type.is_not(None) & ~is_parked(listed.scope, listed.name)
+    return bool(connection.scalar(select(listed.name).where(is_written).limit(1)))
 
 
 # ---- what each function changes; web.replacements puts these checks before them

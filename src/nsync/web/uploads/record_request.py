@@ -88,8 +88,7 @@ def wanted(is_trial: bool) -> WantedRecord:
         length=length,
         publishes=body.get("publish") is True,
         keeps_files=keeps_files,
-        # An upload can really have so many files. But then its client says whether it keeps them.
-        is_first_look=is_trial and length == UNKNOWN_LENGTH and "keeps_files" not in body and size is None,
+        is_first_look=is_trial and _has_chosen_no_files(body),
         document=None if text is None else _document_in(text),
         doi=doi,
         paths=paths,
@@ -105,6 +104,16 @@ def wanted(is_trial: bool) -> WantedRecord:
         reviewed=reviewed,
         reviewed_files=_dids_in(body, "reviewed_files") if "reviewed_files" in body else None,
     )
+
+
+def _has_chosen_no_files(body: Mapping[str, Any]) -> bool:
+    """Tells whether a request comes before the client has chosen its files.
+
+    Each later request has `keeps_files` or `bytes`, so an upload that really has UNKNOWN_LENGTH
+    files gets all checks. A field of its own would be plainer, but released clients do not send it,
+    and released servers refuse a guest's request with a field that they do not know.
+    """
+    return "keeps_files" not in body and body.get("bytes") is None and body["length"] == UNKNOWN_LENGTH
 
 
 def _dids_in(body: Mapping[str, Any], field: str) -> frozenset[str]:
