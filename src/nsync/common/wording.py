@@ -56,7 +56,9 @@ def one_line(text: str) -> str:
 
 
 def by_sentence(text: str) -> str:
-    """Returns a long text with each further sentence on an indented line of its own."""
+    """Returns a long text with each further sentence on an indented line of its own. This is layout
+    for a terminal, and changes no word. The texts cannot have the breaks themselves, since they are
+    also stored, logged and given as JSON."""
     return re.sub(r"\. (?=[A-Z])", ".\n  ", text)
 
 

@@ -126,7 +126,8 @@ def _steps(keys: RecordKeys) -> list[Paragraph]:
     """Returns the steps of the production, each with its software and its configuration."""
     paragraphs = []
     for number, step in enumerate(_entries(keys.inner("methodology"), "steps"), start=1):
-        paragraphs.append(Paragraph("text", (Phrase(f"Step {number}: {step.line('type')}".removesuffix(": ")),)))
+        heading = f"Step {number}: {kind}" if (kind := step.line("type")) else f"Step {number}"
+        paragraphs.append(Paragraph("text", (Phrase(heading),)))
         for key, label in _STEP_FACTS.items():
             if values := step.lines(key):
                 paragraphs.append(_item(f"{label}: {', '.join(values)}"))
