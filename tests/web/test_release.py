@@ -371,7 +371,7 @@ def test_a_container_is_judged_and_published_with_all_that_it_makes_public(site,
     assert cms.children(PRIVATE, "box.part") == {"box.f", "box.d/.notes"}
 
     atlas.set_open_data(PRIVATE, "earlier", OpenDataDIDState.SUSPENDED)
-    assert f"it holds the SUSPENDED {earlier}" in refusal(site, container(site, "box.next", earlier))
+    assert f"it contains the SUSPENDED {earlier}" in refusal(site, container(site, "box.next", earlier))
 
 
 def test_what_replaces_or_takes_back_a_record_names_its_public_containers(site, tmp_path):
@@ -470,7 +470,7 @@ def test_a_record_whose_files_exist_only_on_demand_is_no_doubt(site):
 def test_what_the_node_would_split_is_refused(site, monkeypatch):
     monkeypatch.setattr(segment, "OPS_MAX", 2)
     monkeypatch.setattr(segment, "CHANGESET_SEGMENTS_MAX", 1)
-    assert "in several releases" in refusal(site, draft(site, "split.a"), draft(site, "split.b"))
+    assert "in several data releases" in refusal(site, draft(site, "split.a"), draft(site, "split.b"))
 
 
 @pytest.mark.long

@@ -77,7 +77,7 @@ def embargoes_over(session: Session, dids: Collection[DidName], judged_apart: Co
     for names, stated in sorted(embargoes.covering(session, not_public, wall_ms()).items()):
         did = DidName(*names)
         if did not in judged_apart:
-            what = did if did in not_public else f"the draft {did}, which holds some of these data,"
+            what = did if did in not_public else f"the draft {did}, which contains some of these data,"
             cause = f"{what} declares an embargo or restricted access ({stated.key})"
             found.append(Doubt(Kind.RESTRICTED, str(did), f"{cause}; wait until they are open, or correct it"))
     return [_UNTOLD] if found and is_guest() else found

@@ -52,7 +52,7 @@ def content_of(session: Session, container: DidName) -> ContainerContent:
         rows = look_up(session, _CHILDREN, "contents c", _KEY, level)
         children = {DidName(row.child_scope, row.child_name): row for row in rows}
         if suspended := sorted(str(did) for did, row in children.items() if row.state not in (None, "D", "P")):
-            raise UnsupportedOperation(f"it holds the SUSPENDED {some_of(suspended)}; detach that, or leave it out")
+            raise UnsupportedOperation(f"it contains the SUSPENDED {some_of(suspended)}; detach that, or leave it out")
         stateless = {did for did, row in children.items() if row.state is None} - content.all
         parts = stateless - public_among(session, stateless)
         content.all.update(children)

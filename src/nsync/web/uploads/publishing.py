@@ -55,7 +55,7 @@ NOTES = (FINISHED, FINISHED_DIGEST, DOUBTS)
 
 WITH_FOLDER = "run 'nsync upload' with --rse and the record's folder"
 STAYS = ", and publishing does not undo that; leave it out"
-IN_PARTS = "publish these records in several releases"
+IN_PARTS = "publish these records in several data releases"
 
 
 class Draft(NamedTuple):
@@ -170,7 +170,7 @@ def _refuse_unfit(session: Session, draft: Draft, released: Collection[DidName],
         raise UnsupportedOperation(f"{withdrawal.cause}{STAYS}")
     for part in parts:
         if (withdrawal := facts.withdrawals.get(part)) is not None:
-            raise UnsupportedOperation(f"it holds {part}, and {withdrawal.cause}; detach that")
+            raise UnsupportedOperation(f"it contains {part}, and {withdrawal.cause}; detach that")
     now = {FINISHED: len(files), FINISHED_DIGEST: digest_of(files)}
     if any(draft.notes.get(key, value) != value for key, value in now.items()):
         raise UnsupportedOperation(f"{did} has changed since its last complete upload; {WITH_FOLDER}")
@@ -258,7 +258,9 @@ def _withheld(tx: RucioTransaction, drafts: Sequence[Draft]) -> Iterator[tuple[D
     files_max = config.publish_max() if stored_max is None else stored_max
     expected = forecast(tx, collections, files, files_max)
     if expected.changesets > 1 and len(drafts) > 1:  # one record cannot be split
-        raise UnsupportedOperation(f"the release would take {counted(expected.changesets, 'changeset')}; {IN_PARTS}")
+        raise UnsupportedOperation(
+            f"the data release would take {counted(expected.changesets, 'changeset')}; {IN_PARTS}"
+        )
 
     draft_of = {**files, **collections}
     # The node still lists the links that were just detached.

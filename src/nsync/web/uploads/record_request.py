@@ -74,7 +74,7 @@ def wanted(is_trial: bool) -> WantedRecord:
     if size is not None and (type(size) is not int or not 0 <= size <= request.BYTES_MAX):
         raise InvalidObject("bytes should be the size of all files of the upload")
     if not isinstance(draft_doubts, list):
-        raise InvalidObject("draft_doubts should be a list of kinds of doubts")
+        raise InvalidObject("draft_doubts should be a list of the kinds of warnings about the folder")
     predecessor, folder = body.get("predecessor"), body.get("folder")
     if removes_link := predecessor == NO_PREDECESSOR:
         predecessor = None

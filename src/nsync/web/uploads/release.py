@@ -45,7 +45,7 @@ def wanted() -> list[DidName]:
     """Returns the names and patterns of the present request. Raises InvalidObject."""
     given = request.body().get("names")
     if not isinstance(given, list) or not 0 < len(given) <= NAMES_MAX:
-        raise InvalidObject(f"a release needs 1 to {NAMES_MAX} names or patterns")
+        raise InvalidObject(f"a data release needs 1 to {NAMES_MAX} names or patterns")
     return list(map(_did_in, given))
 
 
@@ -92,7 +92,7 @@ def _like(session: Session, pattern: DidName, state: OpenDataDIDState) -> set[Di
 
 def _refuse_too_many(draft_count: int) -> None:
     if draft_count > RECORDS_MAX:
-        raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {IN_PARTS}")
+        raise UnsupportedOperation(f"a data release has at most {RECORDS_MAX} records; {IN_PARTS}")
 
 
 def _about_wildcards(did: DidName) -> Optional[str]:
@@ -119,7 +119,7 @@ class Release:
         """Yields a line after each step. Without the `digests` of a review it is a trial, whose
         last line describes each record with its refusals. Otherwise it raises these."""
         if not supports_json(self._session):
-            raise UnsupportedOperation("a release consists of records, and only a Rucio on PostgreSQL has these")
+            raise UnsupportedOperation("a data release consists of records, and only a Rucio on PostgreSQL has these")
         # All are read before the first is written, since publishing one can change another.
         yield from self._read_all(digests)
         written = {}
@@ -173,7 +173,7 @@ class Release:
                     self._refuse_unfit(did, withdrawals.get(did))
                     inner |= self._read(did, None if digests is None else digests.get(did, ""))
                 if self._file_count > FILES_MAX:
-                    raise UnsupportedOperation(f"a release has at most {FILES_MAX:,} files; {IN_PARTS}")
+                    raise UnsupportedOperation(f"a data release has at most {FILES_MAX:,} files; {IN_PARTS}")
                 yield {"read": str(did)}
             level = inner - self._answers.keys()
 
