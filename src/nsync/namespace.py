@@ -235,7 +235,7 @@ class Namespace:
 
         If a statement has no effect, or would wait, it raises NoEffect and publishes nothing. With
         `strict=False` it leaves out the former, signs the latter, and issues a NoEffectWarning.
-        What only waits for the home, or at the peers for a wrong stamp, always just warns. Also
+        What only waits for the home, or at the peers for a wrong timestamp, always just warns. Also
         raises ConfigError, RejectedSegment if no peer would accept a statement, and ValueError if
         the call is too large for a changeset.
 
@@ -279,7 +279,8 @@ class Namespace:
 
     def proposals(self) -> dict[str, str]:
         """Returns the changes of the charter that wait for approval: for each id, a text with all
-        that it changes. An id names one document, so it changes when the charter does."""
+        that it changes. An id names one proposed charter or manifest, so it changes when the
+        charter does."""
         from nsync.library import votes
 
         with self._database.reading() as tx:
@@ -296,7 +297,7 @@ class Namespace:
         """Replaces the key of a member, as is needed after a restore. All that the old
         one has signed stays valid, so every peer is asked first, by `self.gossip(**gossip)`.
 
-        If a wrong clock has stamped a change far ahead, the new key states it and all later ones
+        If a wrong clock has dated a change far ahead, the new key signs it and all later ones
         again, so that the peers need not wait. For that, no peer has to answer.
 
         Raises TransportError if a peer does not answer, and ConfigError, also during a gossip.
@@ -315,7 +316,7 @@ class Namespace:
 
     def changes(self, since: Optional[str] = None, wait: float = 0) -> ChangeStream:
         """Yields each change after the cursor `since`, and ends when none has come for `wait`
-        seconds. Without a cursor, the first change has all that is shown.
+        seconds. Without a cursor, the first change has all that is in the catalogue.
 
         Use it with `for` or `async for`. It also waits that long for a database that fails, and
         then raises TransportError.
@@ -344,9 +345,9 @@ class Namespace:
     def usable(self, dids: Iterable[Name], *, with_content: bool = True) -> set[Did]:
         """Returns those of `dids` that may be copied or passed on now, as mirrors decide it.
 
-        Such a DID is PUBLIC, or inherits that by the will of its home and through nothing
-        SUSPENDED. What has arrived during catching up does not count yet. The same must hold for
-        each collection in it, and for each file of another home, and no file in it may be
+        Such a DID is PUBLIC itself, or inherits that with the consent of its home and through
+        nothing SUSPENDED. What has arrived during catching up does not count yet. The same must
+        hold for each collection in it, and for each file of another home, and no file in it may be
         SUSPENDED. To list a record without copying it, give `with_content=False`.
 
         Raises TransportError until a restored database has caught up.
@@ -418,7 +419,7 @@ class Namespace:
         return with_public_dids(chain.from_iterable(content.pages(self._database, did, files=True)))
 
     def parents(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
-        """Reads the collections and archives that hold a DID directly. Raises KeyError."""
+        """Reads the collections and archives that contain a DID directly. Raises KeyError."""
         with self._database.reading() as tx:
             child, _ = reading.require_shown(tx.catalogue, did)
             found = sorted(reading.parents(tx.catalogue, [child]))
@@ -430,7 +431,7 @@ class Namespace:
 
     def details(self, dids: Iterable[Name]) -> dict[Did, DidDetails]:
         """Returns the entry, parents and replicas of many DIDs, with a few queries. A DID that is
-        not shown is left out."""
+        not in the catalogue is left out."""
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
             return dict(with_public_dids(reading.details(tx.catalogue, asked).items()))
@@ -498,9 +499,9 @@ class Namespace:
         return public_did(identifiers.by_record_id(self._database.read, arguments.number(record_id, "record_id")))
 
     def in_rucio(self, did: Name) -> Optional[Did]:
-        """Returns the name that a shown DID has in this Rucio, which may give its scope another
-        one. Returns None if it is not shown, parked or hidden here. Raises ConfigError without a
-        Rucio."""
+        """Returns the name that a shared DID has in this Rucio, which may give its scope another
+        one. Returns None if it is not in the catalogue, or is parked or hidden here. Raises
+        ConfigError without a Rucio."""
         if self._database.rucio_instance is None:
             raise ConfigError("only a namespace of Namespace.of_rucio has a Rucio")
         with self._database.reading() as tx:
@@ -527,8 +528,9 @@ class Namespace:
             return progress.progress(tx.connection, tx.branches, theirs)
 
     def applied_ops(self) -> dict[str, int]:
-        """Returns how many ops of each log are applied, by the log's id. A number falls only if the
-        database is restored, so a program that remembers them can tell that it shows the past."""
+        """Returns how many entries of each log are applied, by the log's id. A number falls only if
+        the database is restored, so a program that remembers them can tell that it shows the
+        past."""
         with self._database.reading() as tx:
             return {author.hex(): seq for author, seq in backlog.applied_seqs(tx.catalogue.branches).items()}
 

@@ -201,10 +201,10 @@ class ORSet(Mergeable[K], MutableSet[K]):
 
 class LWWMap(Mergeable[K], MutableMapping[K, V]):
     """Is a dict whose copies merge. A value replaces those that its copy knew, and outlasts a
-    concurrent deletion. Of concurrent values, that with the greater stamp shows.
+    concurrent deletion. Of concurrent values, that with the later timestamp wins.
 
-    Stamps follow `clock`, which returns seconds; by default, `time.time`. Keys and `name` are as in
-    `ORSet`. Values are what msgpack can hold, and are copied when they are set and read.
+    Timestamps follow `clock`, which returns seconds; by default, `time.time`. Keys and `name` are
+    as in `ORSet`. Values are what msgpack can hold, and are copied when they are set and read.
     """
 
     _KIND = MAP

@@ -55,15 +55,15 @@ class Change:
         self.instance = record.instance
         """The author of the changeset; None for another event."""
         self.read_all = record.read_all
-        """Whether anything may have changed. `dids` and `rses` then have all that is shown, and
-        whatever they lack is gone."""
+        """Whether anything may have changed. `dids` and `rses` then have all that is in the
+        catalogue, and whatever they lack is gone."""
 
     def __repr__(self) -> str:
         return f"Change(name={self.name!r}, cursor={self.cursor!r}, read_all={self.read_all})"
 
     def dids(self, did_type: str = "") -> Iterator[tuple[Did, Optional[DidEntry]]]:
         """Yields each DID whose entry, content, parents or replicas may differ, with the entry that
-        it has now. A DID that is not shown comes with None, whatever `did_type` is. From
+        it has now. A DID that is not in the catalogue comes with None, whatever `did_type` is. From
         `usable_changes`, so does one that is not usable now."""
         types = arguments.did_types(did_type)
         parts = reading.names(self._read, None, "*", types) if self.read_all else self._parts(fields.FILE in types)

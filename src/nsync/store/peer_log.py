@@ -89,20 +89,20 @@ class PeerLog:
     # ---- documents
 
     def documents(self) -> Mapping[bytes, str]:
-        """Returns all documents that are known here, by their digests. The text is "" for one that
-        was refused a short time ago."""
+        """Returns all charters and manifests that are known here, by their digests. The text is ""
+        for one that was refused a short time ago."""
         refused = {digest: "" for digest, until_s in self._refused.items() if time.monotonic() < until_s}
         with self._guard(False), self.engine.connect() as connection:
             return {**refused, **documents.texts(connection)}
 
     def documents_digest(self) -> bytes:
-        """Returns the digest of all documents that are known here."""
+        """Returns the digest of all charters and manifests that are known here."""
         with self._reading() as tx:
             return documents.digest(tx.connection)
 
     def learn(self, texts: Sequence[str]) -> bool:
-        """Stores documents that a peer sent, and tells whether one of them is new. Logs a warning
-        for each refused one."""
+        """Stores charters and manifests that a peer sent, and tells whether one of them is new.
+        Logs a warning for each refused one."""
         decoded, malformed = [], []
         for text in texts:
             try:

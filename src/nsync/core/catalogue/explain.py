@@ -93,7 +93,7 @@ class Explanation(NamedTuple):
     """The rule that preferred one statement to others; None if there was nothing to
     decide."""
     lines: tuple[StatementLine, ...]
-    """The statements, in the order of their stamps."""
+    """The statements, in the order of their timestamps."""
     conflicts: tuple[Conflict, ...]
     """The conflicts of the fact."""
     changes: tuple[str, ...]
