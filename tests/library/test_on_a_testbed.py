@@ -244,12 +244,12 @@ def test_a_program_goes_back_from_a_wrong_stamp(bed, lab, monkeypatch):
     with nsync.Namespace.join(**arguments) as alice:
         with monkeypatch.context() as patch:
             patch.setattr("nsync.library.publishing.wall_ms", lambda: time.time_ns() // 10**6 + 30 * 86_400_000)
-            with pytest.warns(nsync.NoEffectWarning, match="is stamped"):
+            with pytest.warns(nsync.NoEffectWarning, match="has the timestamp"):
                 alice.publish(nsync.dataset("alice.open:d"), nsync.opendata("alice.open:d", "PUBLIC"))
         with pytest.warns(nsync.NoEffectWarning, match="rotate_key"):
             alice.publish(nsync.opendata("alice.open:d", "SUSPENDED"))
         with alice.gossip():
-            wait_until(lambda: "of alice is stamped" in str(lab.problems()), "the problem at a peer")
+            wait_until(lambda: "of alice has the timestamp" in str(lab.problems()), "the problem at a peer")
         assert "alice.open:d" not in lab
 
         alice.rotate_key()

@@ -66,11 +66,11 @@ def test_a_stamp_is_the_databases_or_both_sides_are_told(pair, store_url):
         assert "atlas.o:first" in cms
         assert not atlas.problems()
         return
-    with pytest.warns(NoEffectWarning, match="change 1 of atlas is stamped .* rotate_key"):
+    with pytest.warns(NoEffectWarning, match="change 1 of atlas has the timestamp .* rotate_key"):
         atlas.publish(dataset("atlas.o:second"))
     cms.pull(atlas)
     for (problem,) in (atlas.problems(), cms.problems()):
-        assert problem.startswith("change 1 of atlas is stamped")
+        assert problem.startswith("change 1 of atlas has the timestamp")
     assert not list(cms)
 
 
@@ -104,7 +104,7 @@ def test_a_joined_program_goes_back_by_rotating_its_key(tmp_path, monkeypatch):
                 ours.sync()
             theirs.sync()
             assert cms["atlas.o:d"].opendata == "PUBLIC"
-            assert "of atlas is stamped" in str(cms.problems())
+            assert "of atlas has the timestamp" in str(cms.problems())
 
             atlas.rotate_key()
             assert not atlas.problems()

@@ -168,9 +168,9 @@ def _no_two_segments(connection: Connection, branch: int, first: int) -> None:
 
 
 DAMAGES = {
-    "an op is altered": (_op, "its ops are not those that its author signed"),
+    "an op is altered": (_op, "its entries are not those that its author signed"),
     "the stamp of an op is altered": (_stamp, "its row does not match its header"),
-    "an op is missing": (_no_op, "1 of its ops are missing"),
+    "an op is missing": (_no_op, "1 of its entries are missing"),
     "the header is altered": (_column("header", _flipped), "its header is not the one"),
     "the signature is altered": (_column("signature", _flipped), "its header is not the one"),
     "the hash is altered": (_column("hash", _flipped), "its row does not match its header"),
@@ -308,7 +308,7 @@ def test_the_end_of_a_log_is_righted_and_ops_in_no_segment_are_removed(store_url
             assert a.log.rows() == before, values
         stray = {"seq": 100, "stamp_ms": 1, "stamp_logical": 0, "raw": b""}
         a.log.edit(a, lambda connection, id, _: connection.execute(insert(schema.op).values(branch=id, **stray)), 0)
-        assert a.log.check() == ["a: 1 ops belonged to no segment"]
+        assert a.log.check() == ["a: 1 log entries belonged to no segment"]
         assert a.log.rows() == before
 
 

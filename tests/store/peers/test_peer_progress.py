@@ -87,7 +87,7 @@ def test_a_newcomer_sees_its_share_of_what_its_peers_have(engine: Engine) -> Non
     with newcomer.connect() as connection:
         found = progress(connection, Transaction(connection, CHARTER).branches, places(engine))
     assert (found.segments, found.stored, found.applied, found.known, found.behind) == (2, 4, 2, 6, True)
-    assert str(found) == "2 segments, 4 of 6 ops stored (66.7 %), 2 applied (33.3 %)"
+    assert str(found) == "2 segments, 4 of 6 log entries stored (66.7 %), 2 applied (33.3 %)"
     assert str(found._replace(stored=8895, applied=8891, known=8895)).endswith("(100.0 %), 8891 applied (99.9 %)")
     newcomer.dispose()
 

@@ -265,7 +265,7 @@ class _BranchCheck:
         segment = Segment(header, row.header, row.signature, tuple(op.raw for op in ops))
         if not read_log.are_signed(self._charter, header, segment.ops):
             missing = header.n - sum(map(count_ops, segment.ops))
-            raise RejectedSegment(f"{missing} of its ops are missing" if missing else read_log.WRONG_OPS)
+            raise RejectedSegment(f"{missing} of its entries are missing" if missing else read_log.WRONG_OPS)
         stamps = {(op.stamp_ms, op.stamp_logical) for op in ops}
         expected_row, _ = rows_of(self._branch.id, segment)
         stored_row = tuple(getattr(row, column) for column in SEGMENT_COLUMNS)
@@ -328,4 +328,4 @@ def _correct_ends(connection: Connection, branch: int, checked: _BranchCheck) ->
         delete(schema.op).where(_OP.branch == branch, _OP.seq > max(row.last, tip.seq))
     ).rowcount
     if strays:
-        yield f"{strays} ops belonged to no segment"
+        yield f"{strays} log entries belonged to no segment"

@@ -99,7 +99,7 @@ class Progress(NamedTuple):
     def __str__(self) -> str:
         stored, applied = (self._percent(ops) for ops in (self.stored, self.applied))
         return (
-            f"{self.segments} segments, {self.stored} of {self.known} ops stored ({stored} %), "
+            f"{self.segments} segments, {self.stored} of {self.known} log entries stored ({stored} %), "
             f"{self.applied} applied ({applied} %)"
         )
 
@@ -156,8 +156,8 @@ class BranchedLog(NamedTuple):
         return (
             f"{self.instance} has had {self.branches} branches in its log since {time_of(Stamp(self.since_ms, 0))}: a"
             " backup was restored, a copy of its machine has signed, or its key was stolen. All branches are valid."
-            f" {self.instance} keeps them with 'nsync key rotate', or voids those of other machines with 'nsync key"
-            " rotate --stolen'"
+            f" {self.instance} keeps them with 'nsync key rotate'. With 'nsync key rotate --stolen', those of other"
+            " machines lose their effect"
         )
 
 

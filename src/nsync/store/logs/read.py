@@ -55,7 +55,7 @@ _DOUBLING = select(
 
 MISSING = "it is missing"
 WRONG_HEADER = "its header is not the one that its author signed"
-WRONG_OPS = "its ops are not those that its author signed"
+WRONG_OPS = "its entries are not those that its author signed"
 """Tell how a stored segment is damaged."""
 
 ANSWER_SEGMENTS_MAX = 64

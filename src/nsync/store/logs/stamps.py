@@ -70,7 +70,7 @@ class StampAhead(NamedTuple):
     stamp: Stamp
 
     def __str__(self) -> str:
-        return f"change {self.position.seq} of {self.instance} is stamped {time_of(self.stamp)}"
+        return f"change {self.position.seq} of {self.instance} has the timestamp {time_of(self.stamp)}"
 
 
 def ahead_of(branches: Branches, time_ms: int, instance: Optional[Instance] = None) -> list[StampAhead]:
@@ -128,7 +128,7 @@ def problems(connection: Connection, branches: Branches, me: str, now_ms: int, c
         elif name == me:
             text = (
                 f"{finding}. Until then no peer applies it or any later change. If the clock here is right, {cure}"
-                " states these changes again with the right time"
+                " publishes these changes again with the right time"
             )
             yield StampProblem(text, name)
         else:
