@@ -23,10 +23,11 @@ The events only note work and wake the tasks. They send nothing themselves:
                            cost does not grow with the number of peers
 
 So the state has three lives. A `DueWork` lasts from the beginning of one exchange to that of the
-next, an `Exchange` for one attempt, and a `PeerLink` as long as the `Gossip`. That knows one
-charter; for another one, its owner makes a new `Gossip`, and `restore` takes over the stored
-records. `status()` returns how the peers are. The log has a line when a peer begins to fail and
-when it works again, not for each failure.
+next, an `Exchange` for one attempt, and a `PeerLink` as long as the `Gossip`. For a new charter,
+the node makes a new `Gossip`, whose `restore` takes over the stored records of the peers.
+
+`status()` returns how the peers are. The log has a line when a peer begins to fail and when it
+works again, not for each failure.
 
 Make and use `Gossip` on one event loop. From another thread, call
 `loop.call_soon_threadsafe(gossip.wake)`.
