@@ -31,8 +31,8 @@ from nsync.rucio_bridge.incoming.applier import Applier
 from nsync.rucio_bridge.incoming.attempt import Attempt
 from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.collections import CollectionWriter
+from nsync.rucio_bridge.incoming.findings import Refusals
 from nsync.rucio_bridge.incoming.materialise import Materialise
-from nsync.rucio_bridge.incoming.parking import Refusals
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
 from nsync.rucio_bridge.outgoing import accepting, bulk_values, new_files, sheet_files, unchanged_files

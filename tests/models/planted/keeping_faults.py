@@ -5,9 +5,9 @@ from __future__ import annotations
 from nsync.rucio_access import failures
 from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from nsync.rucio_bridge.incoming import removals
+from nsync.rucio_bridge.incoming.findings import Findings
 from nsync.rucio_bridge.incoming.keeping import containers
 from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
-from nsync.rucio_bridge.incoming.parking import Parking
 from nsync.rucio_bridge.outgoing.sharing import Sharing
 from tests.models.planted.faults import Fault, function, method
 
@@ -50,7 +50,7 @@ KEEPING_FAULTS = [
     ),
     Fault(
         "an RSE holds up its datasets",
-        method(Parking, "leave_out", lambda *_: False),
+        method(Findings, "leave_out", lambda *_: False),
         f"{LOGS}test_an_rse_that_does_not_fit_waits_alone_with_its_replicas[name_is_taken]",
     ),
     Fault(

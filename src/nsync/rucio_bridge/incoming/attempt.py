@@ -37,10 +37,11 @@ from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.incoming import local_values, run_rows, waiting_rules
 from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.collections import CollectionWriter
+from nsync.rucio_bridge.incoming.findings import Refusals
 from nsync.rucio_bridge.incoming.inserts import Inserts
 from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
 from nsync.rucio_bridge.incoming.local_changes import LocalChanges
-from nsync.rucio_bridge.incoming.parking import Parking, Refusals
+from nsync.rucio_bridge.incoming.parking import Parking
 from nsync.rucio_bridge.incoming.prerequisites import Prerequisites
 from nsync.rucio_bridge.incoming.removals import Removal
 from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
@@ -134,8 +135,7 @@ class Attempt:
     def _refuse_for_missing_end(self, link: Optional[Fact]) -> None:
         """Refuses `link`, unless it is None, because a DID or RSE that it needs has no row."""
         if link is not None:
-            missing_end, reason = self.parking.missing_end_of(link)
-            self.refusals.add_link(link, missing_end, reason)
+            self.parking.findings.refuse_link(link, self.refusals)
 
     def _write(self) -> None:
         """Writes in the order of Rucio's foreign keys: a row is added before the rows that refer to
@@ -203,7 +203,7 @@ class Attempt:
     def _suspend_if_taken_back(self, made_here: Collection[Did]) -> None:
         """Suspends the rows of own DIDs that stay here, if their home has taken them back."""
         self.removal.suspend_restored(made_here)
-        if self.parking.has_joined_locked_batch:  # then `own_withdrawals` may have left them PUBLIC
+        if self.parking.joining.has_joined_locked_batch:  # then `own_withdrawals` may have left them PUBLIC
             states = self.rows.read_states(withdrawn.among(self.tx.connection, made_here))
             opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
 
@@ -384,7 +384,7 @@ class Attempt:
         """Returns the attachments or constituents among `gone` whose rows are to be removed. The
         others are noted as leftovers, unless this instance has just retracted them itself."""
         # A link to a twin never stays. If it did, undoing a withdrawal would publish the twin.
-        between_shared_dids = [link for link in gone if not self.parking.links_a_twin(link)]
+        between_shared_dids = [link for link in gone if not self.parking.findings.links_a_twin(link)]
         staying = self.removal.own_links(between_shared_dids, self.is_captured)
         leftovers = {} if self.is_captured else self.removal.made_here(staying)
         self.parking.note_leftovers(leftovers, gone)

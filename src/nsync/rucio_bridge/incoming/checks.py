@@ -374,3 +374,11 @@ def _path_reason(path: str) -> Optional[Reason]:
             f"path {path!r} does not lie below its RSE's prefix; its instance must correct the replica",
         )
     return None
+
+
+def is_row_of(row: Optional[Entry], entry: Optional[Entry]) -> bool:
+    """Tells whether `row` is the fact that `entry` shows, perhaps in another state, and not a
+    different DID of the same name."""
+    if isinstance(row, DidEntry) and isinstance(entry, DidEntry):
+        return row.identity.agrees(entry.identity)
+    return row is not None and entry is not None

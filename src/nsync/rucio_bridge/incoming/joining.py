@@ -91,6 +91,13 @@ class Joining:
         not_joined = {did for did, batch in batch_of_same_row.items() if batch not in self.joined}
         self.staying_parked = not_joined - self._added_singly
 
+    def blocking_causes(self) -> dict[Fact, Reason]:
+        """Returns the causes of all blocked batches, in a new dictionary."""
+        all_causes: dict[Fact, Reason] = {}
+        for causes in self.blocked.values():
+            all_causes.update(causes)
+        return all_causes
+
     def batch_to_park_in(self, has_own_cause: bool) -> Optional[Batch]:
         """Returns the earlier batch into which the changes are parked; None if they get their own.
 

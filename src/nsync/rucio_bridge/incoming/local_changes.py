@@ -24,7 +24,7 @@ from nsync.core.namespace.keys import Did, Fact, Key, Replica, scope_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import UnpublishedChanges
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge.incoming.parking import is_row_of
+from nsync.rucio_bridge.incoming.checks import is_row_of
 from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.status.changed_fields import different_fields, has_same_row
 from nsync.store import schema

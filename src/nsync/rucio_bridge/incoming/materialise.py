@@ -5,7 +5,7 @@ A changeset is first merged into the catalogue, which lists the facts whose entr
 write these facts within a savepoint. If that fails, it takes the first of these steps that applies:
 
     there are sheets or runs           try again fact by fact, to learn which facts do not fit
-    the refused facts may wait alone   try again without them
+    the refused facts may wait alone   try again without them (`findings`)
     otherwise                          park the batch (`parking`)
 
 A batch is also parked if others go on using its rows, so that the catalogue never waits long for
@@ -28,9 +28,10 @@ from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.incoming import private_content, route_guard, row_locks, run_rows
 from nsync.rucio_bridge.incoming.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.incoming.checks import EntryChecks
+from nsync.rucio_bridge.incoming.findings import Refusals
 from nsync.rucio_bridge.incoming.joining import IsLocked
 from nsync.rucio_bridge.incoming.local_changes import LocalChanges
-from nsync.rucio_bridge.incoming.parking import Parking, Refusals
+from nsync.rucio_bridge.incoming.parking import Parking
 from nsync.rucio_bridge.incoming.prerequisites import Prerequisites
 from nsync.rucio_bridge.status import outdated
 from nsync.rucio_bridge.status.changed_fields import ChangedFields, RowTarget
@@ -168,7 +169,7 @@ class Materialise:
         The locks come first, so that no user changes a row between the check and the write
         (ADR 34).
         """
-        if self.is_captured and parking.has_joined_locked_batch:
+        if self.is_captured and parking.joining.has_joined_locked_batch:
             raise _StaysInUse  # only a retry looks for what the holder of the lock has changed
         has_locks = row_locks.lock_changed(self.tx, self.patience)
         if has_locks or not self.patience.is_retry:
@@ -179,7 +180,8 @@ class Materialise:
     def _follow_up(self, parking: Parking, attempt: Attempt, asked_by_attempts: set[Fact]) -> set[Fact]:
         """Marks the sums, comparisons and counts that the batch has made stale. Returns the facts
         whose rows the next drain must read."""
-        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows and not parking.resumed
+        resumed = parking.follow_up.resumed
+        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows and not resumed
         if drain_has_followed_up or parking.is_as_before:
             # No entry of a retry has changed, but a row that stays may have been suspended.
             stale.mark_facts(self.tx, attempt.removal.suspended)
@@ -187,11 +189,11 @@ class Materialise:
         stale.mark_changes(self.tx)
         # `resumed` has the collections whose existing rows have caught up with their entries. So
         # their rows have changed, though their entries may not have.
-        if parking.was_joined:
-            stale.mark_facts(self.tx, parking.resumed)
-        to_read_again = asked_by_attempts | self._withheld_or_withdrawn() | parking.unstated
-        if not self.is_captured or parking.resumed:
-            to_read_again |= private_content.links_to_read(self.tx, parking.resumed)
+        if parking.joining.joined or parking.joining.touched:
+            stale.mark_facts(self.tx, resumed)
+        to_read_again = asked_by_attempts | self._withheld_or_withdrawn() | parking.follow_up.unstated
+        if not self.is_captured or resumed:
+            to_read_again |= private_content.links_to_read(self.tx, resumed)
         return to_read_again
 
     def _withheld_or_withdrawn(self) -> set[Fact]:
@@ -232,7 +234,7 @@ class Materialise:
     def _park_refused(self, parking: Parking, refusals: Refusals) -> bool:
         """Parks the batch after an attempt has refused facts. Returns False instead if another
         attempt can find the reasons, or can write the rest."""
-        if self._take_sheets_apart() or parking.leave_out(refusals):
+        if self._take_sheets_apart() or parking.findings.leave_out(refusals):
             return False
         parking.park_all(refusals.reasons)
         return True
@@ -278,7 +280,7 @@ class Materialise:
             raise RowsInUse(IN_USE.text)  # it stays parked as it is
         if self._take_sheets_apart():
             parking.join_batches()  # again, since the single facts may touch further batches
-        parking.park_in_use(IN_USE, unpublished)
+        parking.park_all(parking.joining.blocking_causes(), IN_USE, unpublished)
 
     def _take_sheets_apart(self) -> bool:
         """Turns the sheets and runs among the changes into single facts, so that each fact that
