@@ -53,8 +53,7 @@ def learn(at, statement):
     """Lets an instance follow a statement, as if that came from another instance of the home."""
     at.publish(statement)
     with at.bridge.database.writing_rucio() as tx:
-        tx.catalogue.changed_withdrawals.add(statement.key.fact)
-        own_withdrawals.follow_logs(tx)
+        own_withdrawals.follow_logs(tx, [statement.key.fact])
 
 
 def let_cms_publish(atlas, cms):

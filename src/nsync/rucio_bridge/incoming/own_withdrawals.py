@@ -1,99 +1,71 @@
 """Lets each instance of a home learn from the logs what its organisation has withdrawn (R7.10).
 
-This matters to a restored database, to an heir, and to a second instance of the organisation.
-Other instances only look after their leftover rows here.
+An instance never publishes a DID that is on its local list of withdrawn DIDs (`store.withdrawn`).
+`nsync did withdraw` fills that list only where it runs. Suppose that atlas withdraws atlas:d, and
+is then restored from an older backup, in which d is PUBLIC and not on the list. Its own withdrawal
+comes back from cms with its log. So atlas adds d to the list and suspends the row, and does not
+publish d again. An heir and a second instance of atlas learn of the withdrawal in the same way.
+
+    the catalogue says   the local list   the step
+    withdrawn            lacks the DID    add it, and suspend its open data
+    not withdrawn        has the DID      remove it, if the home has undone the withdrawal
+    not withdrawn        has the DID      else leave it: its withdrawal is in no log, or not yet
+
+This module has no state. `RowWriter` calls it after the rows of a batch are written or parked. What
+a withdrawal means at cms, which is not the home, is in `leftovers`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
-from nsync.core.namespace.keys import Did, did_of, ends_of
+from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
+from nsync.rucio_bridge.incoming import leftovers
 from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.withdrawals import StatedWithdrawal
-from nsync.store.parked_codes import Reason, ReasonCode
-from nsync.store.sql.queries import chunks
 
 LOG = logging.getLogger(__name__)
 
-_UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back in the shared namespace")
 
-
-def add_leftovers_to_changes(tx: RucioTransaction) -> None:
-    """Adds the leftovers that a new withdrawal of another home covers to the changes. So they are
-    cleared with it or parked, and what this instance reports of the withdrawal holds for them."""
-    scopes = {did.scope for did in tx.catalogue.changed_withdrawals}
-    homes = [tx.charter.home(scope) for scope in scopes if not tx.charter.is_home(tx.me, scope)]
-    if not homes:
+def follow_logs(tx: RucioTransaction, changed: Collection[Did]) -> None:
+    """Takes the steps of the table for the own DIDs among `changed`. These are the DIDs whose
+    withdrawals have just arrived in the catalogue, or have changed or ended there."""
+    own = {did for did in changed if tx.charter.is_home(tx.me, did.scope)}
+    if not own:
         return
-    leftovers = parked.leftovers_not_withdrawn(tx.connection, lambda scope: tx.charter.home(scope) in homes)
-    for dids in chunks(leftovers):
-        if covered := withdrawals.covering(tx.catalogue, dids):
-            tx.catalogue.changes.add(covered)
-
-
-def follow_logs(tx: RucioTransaction) -> None:
-    """Updates the local list of withdrawn DIDs, and suspends the open data that are new on it."""
-    _follow_foreign(tx)  # first, since it reads `changed_withdrawals` too
-    changed = {did for did in tx.catalogue.changed_withdrawals if tx.charter.is_home(tx.me, did.scope)}
-    tx.catalogue.changed_withdrawals.clear()
-    if not changed:
-        return
-    stated = withdrawals.of(tx.catalogue, changed)
-    withdrawn_here = withdrawn.among(tx.connection, changed)
-
-    learnt = sorted(stated.keys() - withdrawn_here)
-    for did in learnt:
-        withdrawn.add(tx.connection, did, stated[did].stated_ms)
-        LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
-    rows = SharedRows(tx).read_states(learnt)
-    opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
-    if learnt and parked.has_any(tx.session):
-        _reword_leftovers(tx, {did: stated[did] for did in learnt})
-
+    stated = withdrawals.of(tx.catalogue, own)
+    withdrawn_here = withdrawn.among(tx.connection, own)
+    _withdraw_here(tx, {did: stated[did] for did in sorted(stated.keys() - withdrawn_here)})
     for did in withdrawn_here - stated.keys():
         if _was_stated(tx, did):
             withdrawn.remove(tx.connection, did)
 
 
-def _reword_leftovers(tx: RucioTransaction, learnt: Mapping[Did, StatedWithdrawal]) -> None:
-    """Ends the advice to publish own rows again that had left before their withdrawal arrived. The
-    next retry detaches them."""
-    for dids in chunks(learnt):
-        for fact, reason in parked.leftover_reasons(tx.connection, {*dids, *tx.rows.links_of(dids)}).items():
-            if reason.code is ReasonCode.LOCAL:
-                withdrawal = next(
-                    learnt[end] for end in (fact, *ends_of(fact)) if isinstance(end, Did) and end in learnt
-                )
-                parked.change_reason(tx.session, [fact], Reason(reason.code, f"{fact} stays here, but {withdrawal}"))
-
-
-def _follow_foreign(tx: RucioTransaction) -> None:
-    """Calls the leftover rows of other homes withdrawn as soon as a withdrawal names them, and no
-    longer once it is undone. Operators delete or rescue files by that word."""
-    foreign = {did for did in tx.catalogue.changed_withdrawals if not tx.charter.is_home(tx.me, did.scope)}
-    stated = withdrawals.of(tx.catalogue, foreign)
-    for fact, reason in parked.leftover_reasons(tx.connection, stated).items():
-        if reason.code is not ReasonCode.WITHDRAWN:
-            withdrawal = str(stated[did_of(fact)])
-            parked.change_reason(
-                tx.session, [fact], Reason(ReasonCode.WITHDRAWN, f"{fact} stays here, but {withdrawal}", withdrawal)
-            )
-    if not foreign - stated.keys():
-        return
-    for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
-        covered = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))
-        parked.change_reason(tx.session, [fact for fact in facts if did_of(fact) not in covered], _UNDONE)
+def _withdraw_here(tx: RucioTransaction, learnt: Mapping[Did, StatedWithdrawal]) -> None:
+    """Adds DIDs to the local list, and suspends their open data."""
+    for did, withdrawal in learnt.items():
+        withdrawn.add(tx.connection, did, withdrawal.stated_ms)
+        LOG.warning("%s, so it is withdrawn at this instance too", withdrawal)
+    # A twin is other data, so `SharedRows` leaves it out. A locked row is skipped: the list hides
+    # it from readers, and the retry of its parked batch suspends it (`attempt`).
+    rows = SharedRows(tx).read_states(list(learnt))
+    opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
+    if learnt and parked.has_any(tx.session):
+        leftovers.reword_own(tx, learnt)
 
 
 def _was_stated(tx: RucioTransaction, did: Did) -> bool:
-    """Tells whether the home has stated this entry of the list. No log can end any other entry."""
+    """Tells whether the home has stated the withdrawal that put a DID on the local list.
+
+    atlas withdraws d and undoes that. Then the operator withdraws d again, which is not signed yet.
+    The old statement is earlier than this entry of the list, so its undo must not end the entry.
+    """
     since_ms = withdrawn.since_ms(tx.connection, did)
     for statement, _ in tx.catalogue.history(withdrawals.key(did)):
         slot = statement.slot

@@ -9,7 +9,7 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import rows_release
 from nsync.rucio_bridge.capture import outbox, triggers
-from nsync.rucio_bridge.incoming import own_withdrawals
+from nsync.rucio_bridge.incoming import leftovers, own_withdrawals
 from nsync.rucio_bridge.incoming.materialise import IN_USE, Materialise
 from nsync.rucio_bridge.incoming.row_locks import Patience
 from nsync.rucio_bridge.status.parked import Batch
@@ -69,7 +69,7 @@ class RowWriter:
             why_unread = self._failed.pop(batch, UNKNOWN_SCHEMA if tx.only_suspends else None)
             try:
                 if why_unread is None:
-                    own_withdrawals.add_leftovers_to_changes(tx)
+                    leftovers.add_withdrawn_to_changes(tx, tx.catalogue.changed_withdrawals)
                     is_whole = materialise.run(batch, now_ms)
                     if not is_whole:  # parking writes rows too: the suspensions
                         failures.raise_deferred(tx.connection)
@@ -93,8 +93,7 @@ class RowWriter:
                 self._obstacles.pop(batch, None)
                 if patience.obstacle is not None:
                     self._obstacles[batch] = patience.obstacle
-            # After the rows, or a suspension would look like an unpublished change of a user.
-            own_withdrawals.follow_logs(tx)
+            _follow_withdrawals(tx)
         # Not before: on SQLite, `not_captured` deletes all that came into the outbox meanwhile.
         outbox.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
         self._clashed.discard(batch)
@@ -108,7 +107,18 @@ class RowWriter:
             tx, self._is_new, is_net=True, patience=self._patience, is_locked=self.is_still_locked
         )
         with during(f"the changesets up to {last_changeset.name}"), triggers.not_captured(tx.connection):
-            own_withdrawals.add_leftovers_to_changes(tx)
+            leftovers.add_withdrawn_to_changes(tx, tx.catalogue.changed_withdrawals)
             materialise.run(last_changeset, now_ms)
-            own_withdrawals.follow_logs(tx)
+            _follow_withdrawals(tx)
         outbox.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
+
+
+def _follow_withdrawals(tx: RucioTransaction) -> None:
+    """Takes the DIDs whose withdrawals have changed from the catalogue, and acts on them once.
+
+    This comes after the rows, or a suspension would look like an unpublished change of a user. If
+    the writing raises, the DIDs stay in the catalogue's set for the next try.
+    """
+    changed, tx.catalogue.changed_withdrawals = tx.catalogue.changed_withdrawals, set()
+    leftovers.reword_foreign(tx, changed)
+    own_withdrawals.follow_logs(tx, changed)
