@@ -1,6 +1,11 @@
-"""Decides for each door without an account whether this member answers for a DID (R9.4).
+"""Decides for each route without an account whether this member answers for a DID (R9.4).
 
-Rucio's rows may lag behind the catalogue, and the catalogue behind the logs (ADR 63).
+Readers are answered from Rucio's rows. But the rows may lag behind the catalogue, and the catalogue
+behind the logs (ADR 63). atlas adds files to the PUBLIC dataset d, and cms must park that change.
+The rows at cms now show too few files, so d is *outdated* there (`status.outdated`). cms answers
+"cannot tell" for it (status 503), and the reader asks another member.
+
+The routes of nsync use `admit` for one DID, and `current` for a list:
 
     the catalogue says   the DID here is     the answer
     not public           anything            as for an absent DID
@@ -9,6 +14,17 @@ Rucio's rows may lag behind the catalogue, and the catalogue behind the logs (AD
 
 What is hidden here for another reason stays absent: by the operator, by a suspension in the row, or
 since its PUBLIC state waits (R7.21). So "cannot tell" betrays no hidden name.
+
+Rucio's own open-data route reads only the rows, and also serves records that nsync does not share.
+So the gate can only refuse some of its rows, with `admits_row` and `refused_rows`. The first line
+that applies decides:
+
+    the row is                                  the answer
+    withdrawn here                              refused
+    of local users, and no shared DID           left to Rucio
+    outdated, parked or left over               refused
+    foreign, and not PUBLIC in the catalogue    refused
+    anything else                               left to Rucio
 """
 
 from __future__ import annotations
@@ -60,7 +76,8 @@ def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:
 
 
 class Gate:
-    """Answers within one transaction in which the map of scopes is in effect."""
+    """Answers within one transaction in which the map of scopes is in effect. It writes nothing.
+    It remembers only whether any DID is outdated, so make a new one for each transaction."""
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
@@ -69,14 +86,17 @@ class Gate:
     def admit(self, did: Did) -> Optional[Located]:
         """Returns a DID that readers get; None if it is absent for them. Raises CannotTell."""
         located = self._readers.above(did.scope, [did.name]).get(did)
-        if self._waits_for_rows(did) if located is None else self._is_outdated(located):
+        if located is None and self._waits_for_rows(did):
+            raise CannotTell(self._tx.me.name)
+        if located is not None and self._is_outdated(located):
             raise CannotTell(self._tx.me.name)
         return located
 
     def waits_as_suspended(self, did: Did) -> bool:
         """Tells whether the rows of a SUSPENDED record are outdated. Its tombstone needs none."""
-        is_waiting = self._has_outdated and not self.current({did}) and not withdrawn.among(self._tx.connection, [did])
-        return is_waiting and self._stated([did]).get(did) == SUSPENDED
+        if not self._has_outdated or self.current({did}) or withdrawn.among(self._tx.connection, [did]):
+            return False
+        return self._stated([did]).get(did) == SUSPENDED
 
     def current(self, dids: set[Did]) -> set[Did]:
         """Returns those of some public records that a list may show."""
@@ -95,11 +115,15 @@ class Gate:
 
     @cached_property
     def _has_outdated(self) -> bool:
+        """Tells whether any DID is outdated. Usually none is, which saves the other queries."""
         return outdated.has_any(self._tx.connection)
 
     def _is_outdated(self, located: Located) -> bool:
+        """Tells whether the rows of a DID that readers find may lack a change."""
         tx, did = self._tx, located.did
-        if not located.is_record and tx.backlog.has_changed(tx.catalogue, did):  # too many to list
+        # A lagging log may have changed the content of a record. That is too much for the table of
+        # outdated DIDs, so the statements of this DID are asked.
+        if not located.is_record and tx.backlog.has_changed(tx.catalogue, did):
             return True
         if not self._has_outdated:
             return False
@@ -108,27 +132,47 @@ class Gate:
         return bool(outdated.among(tx.connection, dids))
 
     def _waits_for_rows(self, did: Did) -> bool:
-        """Tells whether readers would get a DID if all that is parked were written."""
-        tx = self._tx
+        """Tells whether readers would get a DID that they do not find, if all that is parked were
+        written.
+
+        atlas adds the file f to its PUBLIC record d, and cms parks that. f has no row at cms, but
+        "absent" would be wrong: the catalogue shows f in d, and d is outdated.
+        """
         if not self._has_outdated:
             return False
+        for record in self._public_records_of(did):
+            if outdated.among(self._tx.connection, {did, record}) and self._may_be_known(record):
+                return True
+        return False
+
+    def _public_records_of(self, did: Did) -> list[Did]:
+        """Returns the PUBLIC records from which a DID has its state in the catalogue: the DID
+        itself, or collections above it."""
+        tx = self._tx
         links = outdated.shown_links_above(tx.catalogue, {did})
         dids = {did, *(link.parent for link in links)}
+        # These are dropped first, so that they neither count as records nor pass a state on.
         dids = dids.difference(parked.hidden(tx.session, dids), withdrawn.among(tx.connection, dids))
         states = self._stated(dids)
-        inheriting = {one for one, state in states.items() if state is None}
+
+        # A state passes only to children that have none of their own (R5.9).
+        inheriting = {child for child, state in states.items() if state is None}
         children = children_by_parent(tx.passing_for_readers([link for link in links if link.child in inheriting]))
-        public = (one for one, state in states.items() if state == PUBLIC and did in reached_from([one], children))
-        return any(outdated.among(tx.connection, {did, record}) and self._may_be_known(record) for record in public)
+        public = [record for record, state in states.items() if state == PUBLIC]
+        return [record for record in public if did in reached_from([record], children)]
 
     def _may_be_known(self, record: Did) -> bool:
-        """Tells whether the row of a PUBLIC record has that state, or only waits to get it."""
+        """Tells whether the row of a PUBLIC record has that state, or only waits to get it. If not,
+        readers must not even learn that the record exists."""
         tx = self._tx
         row = tx.rows.read_states([record]).get(record)
         if row is not None and row.opendata == PUBLIC:
             return True
+        # Unless the record is parked, no retry will change its row. And while a log lags, its rest
+        # may take the record back (R7.21).
         if not parked.among(tx.session, [record]) or tx.backlog.blocked_scopes(tx.catalogue, [record.scope]):
             return False
+        # A row with another state keeps that, unless the state is among the parked changes.
         unwritten = changed_fields.fields_of(tx.connection, [record]).get(record, {})
         return row is None or row.opendata is None or OPENDATA in unwritten
 
@@ -142,11 +186,13 @@ class Gate:
     def admits_row(self, did: Did) -> bool:
         """Tells whether Rucio may answer for a DID by its rows. Raises CannotTell."""
         if self._stated([did]).get(did) == PUBLIC and not self._unshared({did}):
-            self.admit(did)
+            self.admit(did)  # first, so that outdated public data get "cannot tell", and not "absent"
         return not self._refused({did})
 
     def refused_rows(self) -> set[Did]:
         """Returns the PUBLIC rows that Rucio's list must leave out."""
+        # One query finds the few rows that may be refused: those that are no PUBLIC records in the
+        # catalogue's index, and the outdated ones.
         scope, name = as_in_nsync(self._tx.session, "o.scope", "o.name")
         public, is_same = f"SELECT o.scope, o.name FROM {OPEN.name} o", f"t.scope = {scope} AND t.name = {name}"
         suspects = f"""
@@ -157,21 +203,32 @@ class Gate:
         return self._refused({Did(external(row.scope), row.name) for row in self._tx.session.execute(text(suspects))})
 
     def _refused(self, dids: set[Did]) -> set[Did]:
-        """Returns the rows that are withdrawn, outdated, or foreign and not PUBLIC in the
-        catalogue."""
+        """Returns those of `dids` whose rows the second table of this module refuses. It goes
+        through that table from the bottom, so that each line overrules those below it."""
         tx = self._tx
-        refused = outdated.among(tx.connection, dids) | (dids & parked.among(tx.session, dids))
         foreign = [did for did in dids if not tx.charter.is_home(tx.me, did.scope)]
-        refused.update(did for did, state in self._stated(foreign).items() if state != PUBLIC)
-        return (refused - self._unshared(refused)) | withdrawn.among(tx.connection, dids)
+        refused = {did for did, state in self._stated(foreign).items() if state != PUBLIC}
+        refused |= outdated.among(tx.connection, dids)
+        refused |= dids & parked.among(tx.session, dids)
+        refused -= self._unshared(refused)
+        return refused | withdrawn.among(tx.connection, dids)
 
     def _unshared(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` whose rows are local users' own, and are no shared DIDs."""
         tx, proxies = self._tx, proxy_accounts(self._tx.charter)
         key = ("d.scope", "d.name")
         rows = look_up(tx.session, "d.scope, d.name, d.account", "dids d", key, list(map(names_of, dids)))
+        # nsync writes rows with the proxy accounts of the members, so users have made all others.
         of_users = {Did(external(scope), name) for scope, name, account in rows if account not in proxies}
         waiting = of_users & parked.among(tx.session, of_users)
+
+        # A user of cms has a record atlas:d, and the shared atlas:d is parked because of it. The
+        # row only has the name of the shared DID: it is a twin, or lies in a private scope.
         namesakes = {*parked.among(tx.session, waiting, had_row=(False,)), *EntryChecks(tx).in_private_scopes(waiting)}
+
+        # Any other row is not shared if the catalogue lacks its DID. But suppose that a record
+        # which users of cms have shared is erased elsewhere, and cms parks that removal. The
+        # catalogue lacks the record then, and its row is still that of the shared DID.
         leaving = outdated.among(tx.connection, waiting)
-        return (of_users - self._stated(of_users).keys() - leaving) | (of_users & namesakes)
+        not_in_catalogue = of_users - self._stated(of_users).keys()
+        return (of_users & namesakes) | (not_in_catalogue - leaving)
