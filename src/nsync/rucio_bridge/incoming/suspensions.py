@@ -56,7 +56,7 @@ def state_of(entry: Optional[Entry]) -> Optional[OpenDataState]:
 def _suspend(tx: RucioTransaction, removal: Removal, targets: RowTargets, public: Collection[Did]) -> list[Did]:
     to_suspend = [did for did in public if state_of(targets[did]) == SUSPENDED]
     gone = [did for did in public if targets[did] is None]
-    # A DID that users have made in an own scope stays as it is, unless a stolen key has published it.
+    # A DID that users have made in an own scope is spared, unless a stolen key has published it.
     to_suspend += removal.removable(gone) | tx.forged(gone)
     return _suspend_unless_refused(tx, to_suspend)
 

@@ -4,9 +4,9 @@ When an operator makes a field private (`[nsync] private_metadata`), the instanc
 values that it has published for that field. It leaves those that other instances have published,
 since each of these takes back its own.
 
-A retired instance cannot do that any more. atlas has moved from the instance atlas.old, which has
-published the field "contact", to atlas.new. Now "contact" becomes private. atlas.new counts
-atlas.old as its *predecessor*, and takes that value back as if it were its own. In a document, it
+A retired instance cannot do that any more. atlas has moved from the instance atlas-old, which has
+published the field "contact", to atlas-new. Now "contact" becomes private. atlas-new counts
+atlas-old as its *predecessor*, and takes that value back as if it were its own. In a document, it
 does so by publishing the document again without the field.
 
 An instance counts only once its whole log is applied and no other log lags. Before that, such a
