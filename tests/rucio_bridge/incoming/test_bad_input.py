@@ -358,7 +358,7 @@ def test_what_cms_may_not_say_changes_nothing(statements: Sequence[Statement], a
     assert whole_database(atlas) == before
     assert reasons(atlas) == []
     assert (
-        f"cms 1-{len(statements)}: {len(statements)} statements are void:"
+        f"cms 1-{len(statements)}: {len(statements)} changes are without effect:"
         " the charter does not let their author make them" in caplog.text
     )
 

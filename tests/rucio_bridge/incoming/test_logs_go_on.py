@@ -158,5 +158,5 @@ def test_the_warning_counts_each_parked_fact_once(sqlite_pair, caplog):
         failing(patch, cms, Inserts, "dids", lambda facts, *_: BAD in facts)
         atlas.publish_dataset(*BAD[1:])
         settle(pair)
-    counts = [record.args[0] for record in caplog.records if record.msg.startswith("parked %d facts")]
+    counts = [record.args[0] for record in caplog.records if record.msg.startswith("parked %d rows")]
     assert counts == [len(cms.parked())]

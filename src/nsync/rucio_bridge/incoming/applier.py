@@ -114,7 +114,7 @@ class Applier:
         failpoint("apply-state-moved")
         come_and_gone = net.put()  # this also lists the net result as the changes to write
         if _has_local_row(tx, come_and_gone):
-            raise NoNetResult("this Rucio has a row with the name of a fact that has come and gone")
+            raise NoNetResult("this Rucio has a row with the name of an entry that has come and gone")
         self._writer.write_net(tx, Batch.of(tx, merged[-1]), now_ms)
         for span in _span_of_each_branch(merged):
             unseen_changes.follow_up(tx, span)
@@ -208,5 +208,5 @@ def _has_local_row(tx: RucioTransaction, facts: Collection[Fact]) -> bool:
 
 def _warn_of_void(tx: RucioTransaction, applied: Applied) -> None:
     if applied.void:
-        text = "%s: %d statements are void: the charter does not let their author make them"
+        text = "%s: %d changes are without effect: the charter does not let their author make them"
         LOG.warning(text, tx.name_of(applied), applied.void)

@@ -162,7 +162,7 @@ class Parking:
         outdated.follow_parked(self._tx, changesets, can_read_rows)
         if self._outcome.new_count:
             reasons = "; ".join(self._outcome.new_reasons)
-            LOG.warning("parked %d facts of changeset %s: %s", self._outcome.new_count, self.batch.name, reasons)
+            LOG.warning("parked %d rows of changeset %s: %s", self._outcome.new_count, self.batch.name, reasons)
 
     # ---- parking single facts: from WRITTEN to PARTLY_WRITTEN
 

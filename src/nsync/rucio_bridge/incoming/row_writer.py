@@ -64,7 +64,7 @@ class RowWriter:
         materialise = Materialise(
             tx, self._is_new, sees_all, is_captured, patience=patience, is_locked=self.is_still_locked
         )
-        noun = "changeset" if batch.author and not is_retry else "batch"
+        noun = "changeset" if batch.author and not is_retry else "the rows of"
         with during(f"{noun} {batch.name}"), triggers.not_captured(tx.connection):
             why_unread = self._failed.pop(batch, UNKNOWN_SCHEMA if tx.only_suspends else None)
             try:
