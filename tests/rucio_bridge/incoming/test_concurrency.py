@@ -22,6 +22,7 @@ from nsync.store.sql import named_values
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import Writer
+from tests.support.scenarios import bulk_histories as bulk
 
 SHARED = "atlas.shared"
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
@@ -710,6 +711,26 @@ def test_a_silent_home_still_decides_between_two_grantees_claims(federation: lis
     count = atlas.query("SELECT count(*) FROM nsync_segment")
     settle(federation)
     assert atlas.query("SELECT count(*) FROM nsync_segment") == count, "the home acknowledges only once"
+
+
+def test_audits_leave_a_conflict_about_content_until_the_loser_has_corrected_it(federation: list[Instance]) -> None:
+    """The home has nothing new to say about its file. If it repeated itself, the conflict would end
+    at each of its audits, and come back at each audit of cms (R3.6)."""
+    atlas, cms, _ = federation
+    atlas.add_files(SHARED, ["f1"], 1, "00000001")
+    settle(federation)
+    bulk.set_column(cms, "adler32", "00000002", SHARED, ["f1"])
+    settle(federation)
+    segments = atlas.query("SELECT count(*) FROM nsync_segment")
+    for instance in (atlas, cms):
+        bulk.request_audit(instance)
+        settle(federation)
+        assert list(atlas.conflicts()) == [Did(SHARED, "f1")]
+    assert atlas.query("SELECT count(*) FROM nsync_segment") == segments
+
+    bulk.set_column(cms, "adler32", "00000001", SHARED, ["f1"])
+    settle(federation)
+    assert not atlas.conflicts()
 
 
 def test_a_grantee_takes_back_nothing_but_its_own() -> None:

@@ -403,6 +403,9 @@ class StatementMaker:
         A user changes the adler32 of a shared file from A to B, which is stated and loses, and then
         back to A. Row and entry are equal again, so no comparison states anything, but the last
         statement of this instance is still B.
+
+        If only cms has stated B, atlas states nothing. Its statement would end the conflict,
+        although the file of cms still differs, and both would repeat themselves at each audit.
         """
         agreeing = {}
         for did, row in rows.items():
@@ -412,7 +415,16 @@ class StatementMaker:
             if entry is not None and entry.identity.agrees(row.identity):
                 agreeing[did] = row.identity
         own_last = self.catalogue.statements.last_statements(self.me, agreeing)
-        return [Assert(did, agreeing[did]) for did in agreeing if did in own_last and not own_last[did].retract]
+        reader, claims = SlotReader(self.catalogue.rulings), self.catalogue.values(agreeing)
+
+        restored: list[Statement] = []
+        for did, content in agreeing.items():
+            if did not in own_last or own_last[did].retract:
+                continue
+            own_claims = [slot for slot in claims.get(did, ()) if reader.name(slot.dot.author) == self.me.name]
+            if any(not slot.retract and not content.agrees(slot.value) for slot in own_claims):
+                restored.append(Assert(did, content))
+        return restored
 
     @cached_property
     def _disputed(self) -> set[Did]:
