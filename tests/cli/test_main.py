@@ -20,6 +20,7 @@ from sqlalchemy.exc import IntegrityError, OperationalError
 import nsync
 from nsync.cli.main import COMMANDS, call, user_text
 from nsync.errors import ConfigError
+from nsync.rucio_access.host import release
 from nsync.signing import verify
 from tests.support import cli
 from tests.support.cli_process import run
@@ -168,6 +169,20 @@ def test_what_cannot_start_is_1_with_one_text(arguments: list[str], tmp_path: Pa
     assert failed.stderr.splitlines()[-1].startswith("Error: ")
     assert "Traceback" not in failed.stderr
     assert "rucio.cfg" in failed.stderr or "pip install 'rucio-nsync[" in failed.stderr
+
+
+@pytest.mark.parametrize(
+    ("installed", "extra", "arguments"),
+    [
+        ({"rucio": "38.6.4"}, "testbed", "'rucio-nsync[testbed]' rucio==38.6.4"),
+        ({"rucio": "38.6.4"}, "producer", "'rucio-nsync[rucio,events]' rucio==38.6.4"),
+        ({"rucio-clients": "39.0.0"}, "producer", "'rucio-nsync[producer]' rucio-clients==39.0.0"),
+        ({}, "client", "'rucio-nsync[client]'"),
+    ],
+)
+def test_the_hint_installs_no_client_beside_a_server(installed, extra, arguments, monkeypatch) -> None:
+    monkeypatch.setattr(release, "_recorded", lambda: installed)
+    assert release.install_command(extra).endswith(f" -m pip install {arguments}")
 
 
 def instance(tmp_path: Path, database: str) -> Path:

@@ -195,7 +195,7 @@ def _missing_package(name: str, row: LazyCommand, error: ModuleNotFoundError) ->
     own, this is a bug, and the original error is returned."""
     if error.name is None or error.name.split(".")[0] == "nsync":
         return error
-    install = " ".join([f"{sys.executable} -m pip install 'rucio-nsync[{row.extra}]'", *release.pins()])
+    install = release.install_command(row.extra)
     return click.ClickException(f"'nsync {name}' needs the package {error.name}; run: {install}")
 
 

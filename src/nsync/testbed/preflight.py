@@ -21,7 +21,7 @@ def check(policy_package: Optional[str] = None) -> None:
     # nsync installs a file below `rucio`, so this folder can be there without the package.
     missing = [name for name in _PACKAGES if (spec := find_spec(name)) is None or spec.origin is None]
     if missing:
-        install = " ".join([f"{sys.executable} -m pip install 'rucio-nsync[testbed]'", *release.pins()])
+        install = release.install_command("testbed")
         raise ConfigError(f"the testbed needs {', '.join(missing)}; run: {install}")
     if policy_package is not None and find_spec(policy_package) is None:
         raise ConfigError(f"the policy of ATLAS is missing; run: {sys.executable} -m pip install {policy_package}")

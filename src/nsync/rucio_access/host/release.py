@@ -111,12 +111,14 @@ def mixed() -> Optional[str]:
     )
 
 
-def pins() -> list[str]:
-    """Returns the arguments with which pip keeps the installed Rucio whole, whatever extra of nsync
-    it installs."""
+def install_command(extra: str) -> str:
+    """Returns the command that installs an extra of nsync, and leaves the installed Rucio whole."""
     releases = _recorded()
+    if _SERVER in releases and extra in ("client", "producer"):
+        extra = "rucio,events"  # the other two bring rucio-clients, which would overwrite the server's files
     release = releases.get(_SERVER) or releases.get(_CLIENT)
-    return [f"{name}=={release}" for name in ((_SERVER, _CLIENT) if _SERVER in releases else releases)]
+    pins = [f"{name}=={release}" for name in releases]
+    return " ".join([f"{sys.executable} -m pip install 'rucio-nsync[{extra}]'", *pins])
 
 
 def lets_anybody_publish() -> bool:
