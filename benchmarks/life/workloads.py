@@ -24,7 +24,7 @@ class Workload(NamedTuple):
 
 
 BULK: Mapping[str, Workload] = {
-    "release": Workload("a release of new files", "file", None),
+    "release": Workload("publishing new files", "file", None),
     "second_replica": Workload("a second replica of each, at the home", "file", 10),
     "replicas_deleted": Workload("all replicas of an RSE deleted", "file", 12),
     "mirror_replica": Workload("a second replica of each, at a mirror", "file", 10),
@@ -35,8 +35,8 @@ BULK: Mapping[str, Workload] = {
 }
 """Holds the workloads that follow each other in the same databases."""
 SINGLE: Mapping[str, Workload] = {
-    "one_file": Workload("a changeset of one file", "changeset", None),
-    "one_dataset": Workload("a changeset of one small dataset", "changeset", None),
+    "one_file": Workload("a single new file", "changeset", None),
+    "one_dataset": Workload("a single small dataset", "changeset", None),
 }
 ATTACHMENTS: Mapping[str, Workload] = {
     "attached": Workload("known files attached to a second dataset", "file", None),

@@ -30,10 +30,10 @@ class Line(NamedTuple):
 # fmt: off
 TABLES: Mapping[str, Sequence[Line]] = {
     "records": (
-        Line("life_json_keys", "a release of {units} files with four JSON keys each", "CPU µs a file", "plain files"),
+        Line("life_json_keys", "publishing {units} files with four JSON keys each", "CPU µs a file", "plain files"),
         Line("life_many_json_keys", "the same with ten keys", "CPU µs a file", "plain files"),
-        Line("life_erratum", "a new version of the first record, with the same files", "CPU µs a file", "a release of plain files"),
-        Line("life_audit", "an audit of such files that finds nothing", "CPU µs a file", "a release of plain files"),
+        Line("life_erratum", "a new version of the first record, with the same files", "CPU µs a file", "publishing plain files"),
+        Line("life_audit", "an audit of such files that finds nothing", "CPU µs a file", "publishing plain files"),
     ),
     "arrival": (
         Line("commit_to_visible_ms", "a public dataset of 5 files appears at an idle peer, median (the slowest took {slowest} ms)", "ms", "logical replication"),

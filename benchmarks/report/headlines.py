@@ -20,6 +20,7 @@ Results = Mapping[str, Result]
 COLUMNS, FILES, CHANGED_FILES = 100, 10_000_000, 1_000_000
 """The width of prose, and the sizes for which capacity is computed."""
 NOT_MEASURED = "not yet measured"
+LOGICAL = "PostgreSQL's logical replication"
 CHANGES = ("second_replica", "replicas_deleted", "mirror_replica", "column_changed")
 """The workloads that change each file of the release."""
 
@@ -52,32 +53,35 @@ def goals_missed(results: Results) -> str:
 
 
 def readme(results: Results) -> Iterator[str]:
-    """Yields what a user compares, each with its case, and the workload with the worst ratio to
-    logical replication."""
+    """Yields the five figures that a user asks for, each beside its rival. The last one includes
+    the workload with the worst ratio to logical replication."""
     rows, lines = by_name(results), []
     if release := rows.get("release_vs_client"):
         ours, theirs, no_meta = (_about(release.figures[side]) for side in ("ours", "rival", "rival_no_meta"))
-        case = (
-            f"the same {release.figures['units']:,.0f} new files are registered at another Rucio, both sides over HTTP"
-        )
-        rival = f"a script with `rucio.client`: {theirs} files/s, or {no_meta} if it leaves out GUIDs and events"
-        lines.append((case, f"{ours} files/s", rival))
-    if download := rows.get("download_vs_rucio_reader"):
-        ours, theirs = (f"{_about(download.figures[side])} files/s" for side in ("ours", "rival"))
-        case = f"a reader downloads {download.figures['units']:,.0f} files of 1 MB"
-        lines.append((case, ours, f"`rucio download`: {theirs}"))
-    if load := rows.get("real_load_minutes"):
-        case = f"{load.figures['units']:,.0f} files, the size of CERN's Open Data portal, reach a second member"
-        lines.append((case, f"{_about(load.value)} CPU minutes", ""))
+        question = f"How fast are {release.figures['units']:,.0f} new files registered at another Rucio?"
+        rival = f"a script with `rucio.client`: {theirs} files/s, or {no_meta} without GUIDs and events"
+        lines.append((question, f"{ours} files/s", rival))
     if delay := rows.get("commit_to_visible_ms"):
-        lines.append(("an idle peer shows a new dataset of five files (median)", f"after {_about(delay.value)} ms", ""))
-    if workloads := {name: rows[f"life_{name}"].figures for name in WORKLOADS if f"life_{name}" in rows}:
-        name, worst = max(workloads.items(), key=lambda item: times_logical(item[1]))
-        ours, theirs = (f"{_about(us / 1000)} CPU ms" for us in (whole_us(worst), worst["logical"]))
-        rival = "PostgreSQL's logical replication, which signs and merges nothing"
-        case = f"the worst ratio to logical replication among {len(workloads)} workloads: {WORKLOADS[name].title}"
-        lines.append((case, f"{ours}, without HTTP", f"{rival}: {theirs}"))
-    yield from table(("case", "nsync", "compared with"), lines) if lines else [f"This is {NOT_MEASURED}."]
+        question = "How soon does a new dataset of five files appear at another Rucio?"
+        lines.append((question, f"{_about(delay.value)} ms", f"{LOGICAL}: {_about(delay.figures['rival'])} ms"))
+    for name, verb in (("upload_vs_rucio", "upload"), ("download_vs_rucio_reader", "download")):
+        if transfer := rows.get(name):
+            ours, theirs = (f"{_about(transfer.figures[side])} files/s" for side in ("ours", "rival"))
+            lines.append((f"How fast does a user {verb} files of 1 MB?", ours, f"`rucio {verb}`: {theirs}"))
+    if "life_release" in rows:
+        lines.append(_cost(rows))
+    yield from table(("question", "nsync", "compared with"), lines) if lines else [f"This is {NOT_MEASURED}."]
+
+
+def _cost(rows: Mapping[str, Row]) -> tuple[str, str, str]:
+    """Returns the README's line about the CPU: for new files, and for the worst workload."""
+    workloads = {name: rows[f"life_{name}"].figures for name in WORKLOADS if f"life_{name}" in rows}
+    name = max(workloads, key=lambda name: times_logical(workloads[name]))
+    usual, worst = workloads["release"], workloads[name]
+    ours = f"{_about(whole_us(usual) / 1000)} ms for each new file; "
+    ours += f"{_about(whole_us(worst) / 1000)} ms in the worst case ({WORKLOADS[name].title})"
+    theirs = f"{LOGICAL}: {_about(usual['logical'] / 1000)} ms and {_about(worst['logical'] / 1000)} ms"
+    return "How much CPU time does sharing take, at both ends together?", ours, theirs
 
 
 # ---- capacity
@@ -186,6 +190,18 @@ def time(results: Results) -> Iterator[str]:
         ("`nsync bridge rebuild` of ten million new files", by_rate("rebuild_files_per_s"), "all the time"),
     ]
     yield from table(("task", "takes about", "holds the [write lock](../reference/database.md#the-write-lock)"), tasks)
+
+
+def audit(results: Results) -> Iterator[str]:
+    row = by_name(results).get("life_audit")
+    if row is None:
+        yield f"Its cost is {NOT_MEASURED}."
+        return
+    each_us = row.figures["ours"]
+    yield from fill(
+        f"An audit that finds nothing takes {_about(each_us)} CPU µs for each of your own files, with the checks"
+        f" of completeness after it. That is {_duration(each_us * CHANGED_FILES / 1e6)} a day for a million files."
+    )
 
 
 def _duration(seconds: Optional[float]) -> str:

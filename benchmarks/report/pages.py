@@ -55,8 +55,6 @@ def _lines(mark: str, results: Results) -> list[str]:
         return lines
     *others, last = commits
     note = f"Measured on commits {', '.join(others)} and {last}." if others else f"Measured on commit {last}."
-    if mark == "headlines":
-        note += f" {headlines.goals_missed(results)}"
     return [*lines, "", *fill(note)]
 
 
@@ -127,6 +125,7 @@ _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "disk": headlines.disk,
     "memory": headlines.memory,
     "time": headlines.time,
+    "audit": headlines.audit,
     "joining": headlines.joining,
     "network": headlines.network,
 }

@@ -23,7 +23,6 @@ from tests.support.plugins import left_out
 
 ROOT = Path(__file__).parents[2]
 MISSED = "([goal missed](#which-goals-are-missed))"
-WORST = "the worst ratio to logical replication among 12 workloads"
 FOLLOWER_FIGURES = {"files": 1000, "us": 30, "core_us": 20, "small_ms": 4, "large_ms": 5}
 
 
@@ -71,7 +70,12 @@ def test_the_readme_gives_the_workload_with_the_worst_ratio(workload: str) -> No
         for row in headlines.by_name(results).values()
     ]
     *_, worst = headlines.readme(results_of(*rows))
-    assert worst.startswith(f"| {WORST}: {WORKLOADS[workload].title} | 990 CPU ms, without HTTP |")
+    assert f"990 ms in the worst case ({WORKLOADS[workload].title}) |" in worst
+
+
+def test_the_readme_has_five_figures_each_with_a_rival() -> None:
+    _, _, *lines = headlines.readme(recorded.read(ROOT))
+    assert [bool(re.search(r": \d", line.split("|")[3])) for line in lines] == [True] * 5
 
 
 @pytest.mark.parametrize("page", ["README.md", pages.PAGE, "docs/operator/capacity.md"])
@@ -167,11 +171,11 @@ def test_a_run_changes_nothing_unless_it_is_recorded(checkout: Checkout) -> None
 def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Checkout) -> None:
     assert checkout.run("--record") == (0, list(FAMILIES))
     assert f"All figures were measured on commit {checkout.code}" in checkout.text()
-    assert "| a release of new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
+    assert "| publishing new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
     assert f"scope not shared | 10 datasets | **80 µs** {MISSED} |" in checkout.text()
     assert "| download 10 files of 1 MB, without an account | **10 files/s** | `rucio download` |" in checkout.text()
     assert "not yet measured" not in checkout.text() + checkout.text("README.md")
-    assert f"| {WORST}: a release of new files |" in checkout.text("README.md")
+    assert "in the worst case (publishing new files) |" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
     assert {workload.title for workload in WORKLOADS.values()} <= labels
@@ -214,7 +218,7 @@ def test_each_missed_goal_is_shown_also_if_no_table_has_its_row(checkout: Checko
     ]
     recorded.save(checkout.root, "any", results_of(*rows)["any"])
     checkout.run("--pages")
-    assert "misses 2 of the 3 goals" in checkout.text("README.md")
+    assert "misses 2 of the 3 goals" in checkout.block("missed")
     assert "| `follow_vs_core` | ≤ 1.5 | **1.501** times |" in checkout.block("missed")
     assert "| `verify_two_workers` | ≥ 1.7 | **1.6** times |" in checkout.block("missed")
     assert "follow_memory" not in checkout.block("missed")
