@@ -40,7 +40,7 @@ paths:
         '200':
           description: |
             One DID on each line. A record also has `state`, `title`, `home`, `doi` and `record_id`, and a DID in
-            SUSPENDED records has `state`. A leftover row of withdrawn data has the state SUSPENDED and `withdrawn: true`.
+            SUSPENDED records has `state`. A row of withdrawn data that has stayed in this Rucio has the state SUSPENDED and `withdrawn: true`.
             A draft that the user may review has `is_draft: true`, `title`, `doi`, `record_id`, and the state DRAFT.
           headers:
             Nsync-Instances: {$ref: '#/components/headers/instances'}
@@ -448,7 +448,7 @@ paths:
     post:
       operationId: try_version
       summary: Validates a record that has a `predecessor` or a `folder`, and changes nothing.
-      description: The same as `/nsync/uploads/record`. A client of 0.9.0 uses this path.
+      description: The same as `/nsync/uploads/record`.
       requestBody: *record_upload
       responses:
         '200':
@@ -468,7 +468,7 @@ paths:
   /nsync/release:
     post:
       operationId: review_release
-      summary: Checks the drafts of a release, and changes nothing. It is not for guests.
+      summary: Checks drafts that are to be published together, and changes nothing. It is not for guests.
       requestBody:
         required: true
         content:
@@ -758,7 +758,7 @@ components:
         publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
         bytes: {type: integer, minimum: 0, description: The size of all files that the dataset will have.}
         lists_doubts: {type: boolean, description: 'For the POST; it then returns the `doubts` of the checks before publishing, and does not refuse for them.'}
-        draft_doubts: {type: array, items: {type: string, enum: [link, exclude]}, description: 'What the client doubts in the folder of a draft, which is then not published with `keeps_files`.'}
+        draft_doubts: {type: array, items: {type: string, enum: [link, exclude]}, description: 'What the client has found doubtful in the folder of a draft. The draft is then not published with `keeps_files`.'}
     upload:
       type: object
       required: [rse, dataset]

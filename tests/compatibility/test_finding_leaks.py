@@ -1,4 +1,4 @@
-"""Tests the changelog's query for the leaks of 0.8.0, on rows that Rucio has made."""
+"""Tests the changelog's queries for the leaks of older releases, on rows that Rucio has made."""
 
 from __future__ import annotations
 
@@ -10,10 +10,32 @@ from tests.support.databases.prepared import single_instance
 from tests.support.documentation import ROOT
 
 
+def query_after(text):
+    page = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    return page.partition(text)[2].partition("```sql")[2].partition("```")[0]
+
+
+@pytest.mark.postgres
+def test_the_query_finds_files_from_within_git_under_each_kind_of_name(request, tmp_path):
+    leaked = ["run1/.git/annex/objects/a.nii.gz", "v1--.git--annex--a.nii.gz", "0123456789abcdef..git--a.nii.gz"]
+    harmless = ["run1/.gitignore", "v1--.github--a.yml", "v1--code.git--a.nii.gz"]
+    paths = {"hashed": "sub/.git/annex/a b.nii.gz", "harmless": "code.git/a b.nii.gz"}
+    with single_instance(request, "postgresql", tmp_path) as atlas:
+        atlas.add_scope("atlas")
+        atlas.add_files("atlas", leaked + harmless)
+        for name, path in paths.items():
+            atlas.publish_dataset("atlas", name, files=1)
+            with atlas.session() as session:
+                document = {"_nsync": {"paths": {"0123456789abcdef.a_b.nii.gz": path}}}
+                opendata.update_opendata_did(scope=InternalScope("atlas"), name=name, meta=document, session=session)
+        with atlas.engine.connect() as connection:
+            found = connection.exec_driver_sql(query_after("**Files from within `.git`.**")).scalars().all()
+    assert sorted(found) == sorted(f"atlas:{name}" for name in [*leaked, "hashed"])
+
+
 @pytest.mark.postgres
 def test_the_query_lists_each_kind_and_nothing_harmless(request, tmp_path):
-    page = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    query = page.partition("### Finding leaks of 0.8.0")[2].partition("```sql")[2].partition("```")[0]
+    query = query_after("### Finding leaks of 0.8.0")
     scope = InternalScope("atlas")
 
     with single_instance(request, "postgresql", tmp_path) as atlas:
