@@ -73,7 +73,7 @@ class Storages:
         self.site, self._stack, self._numbers = site, stack, count()
 
     def add(self, name: str) -> Kind:
-        rse, is_vouched_for = f"RSE{next(self._numbers)}", "not vouched" not in name
+        rse, is_vouched_for = f"RSE{next(self._numbers)}", "not trusted" not in name
         is_xrootd, has_tls = name.startswith("XRootD"), name.startswith(("HTTPS", "XRootD with TLS"))
         server = self._server(is_xrootd, has_tls, is_trusted="unverified" not in name)
         front = self._server(is_xrootd, has_tls=True, is_trusted=True) if "redirect" in name else None
@@ -191,7 +191,7 @@ expires, so the test makes it."""
 @pytest.mark.parametrize(
     ("user", "names"),
     [
-        pytest.param("oidc", ["HTTPS", "HTTPS, unverified"], id="some"),
+        pytest.param("oidc", ["HTTPS", "HTTPS, unverified certificate"], id="some"),
         *(pytest.param(user, list(table()), id=user, marks=pytest.mark.long) for user in USERS),
     ],
 )
@@ -258,7 +258,7 @@ def test_a_check_gets_one_new_signed_url_after_a_refusal(storages: Storages) -> 
     assert outcomes() == (REFUSED, REFUSED, 1)
 
 
-@pytest.mark.parametrize("name", ["HTTPS, not vouched for", "XRootD with TLS, not vouched for"])
+@pytest.mark.parametrize("name", ["HTTPS, not trusted", "XRootD with TLS, not trusted"])
 def test_a_refusal_says_that_the_token_was_withheld(storages: Storages, name: str) -> None:
     kind = storages.add(name)
     if isinstance(kind.server, XrootdDoor):
