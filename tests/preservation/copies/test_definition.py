@@ -192,7 +192,7 @@ def test_a_holder_watches_the_data_of_a_home_that_is_gone(federation):
         PeerTable(at.engine).save([silent])
         compare(at)
     (note,) = said(cms, checks.orphaned)
-    assert "atlas:d has 1 copy, at cms, and should have 2; its home atlas has been silent" in note
+    assert "atlas:d has 1 copy, at cms, and should have 2; its owner atlas has been silent" in note
     assert said(cms, checks.too_few, copies_min=2) == [note]
     assert said(cms, checks.too_few) == said(cms, checks.orphaned, copies_min=1) == said(belle2, checks.orphaned) == []
 

@@ -113,7 +113,7 @@ def test_hiding_takes_no_copy_from_a_rule_above(pair, monkeypatch):
     mirrors.publish(atlas, C.name, [D.name], DIDType.CONTAINER)
     settle(pair)
     mirror(cms, C, grouping="NONE")
-    with pytest.raises(ConfigError, match="local rules hold it"):
+    with pytest.raises(ConfigError, match="local rules use it"):
         hide(cms, D, monkeypatch)
     daemons.judge_evaluator(cms)
     assert daemons.reaper(cms) == []

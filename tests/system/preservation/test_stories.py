@@ -338,7 +338,7 @@ def test_an_organisation_that_leaves_is_not_counted_and_keeps_its_files(world: W
     assert "is in effect" in operate(atlas, "approve", "belle2", "--yes")
     world.wait_for_copies(own, cms, at=[atlas, cms])
     assert data.stored(belle2) == data.files
-    assert "its home belle2 has left" in world.type(cms, "status").stdout
+    assert "its owner belle2 has left" in world.type(cms, "status").stdout
 
     world.kill(belle2, "server", "storage")
     data.damage(atlas, file := min(data.files))
