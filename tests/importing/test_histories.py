@@ -88,7 +88,7 @@ def test_the_oracle_finds_a_dataset_that_its_container_suspends(new_history):
         played.curator.publish(None)
         assert played.round(Weather())
         played.curator.collect("PUBLIC")
-        played.planted = "plan.Planner._keep_states = lambda *_: set()"
+        played.planted = "plan.Planner._states_only_here = lambda *_: ({}, set())"
         with pytest.raises(AssertionError, match=r"^not kept"):
             played.round(Weather())
 

@@ -12,7 +12,9 @@
     corrections.py lets values follow the source while content waits
     taken_back.py  suspends open data that hold what the source has taken back
     restores.py    notices that the source was restored from a backup
-    rounds.py      plans, reads and writes, once
+    writing.py     writes, leaves or postpones each DID that was read
+    round_state.py holds all that changes during a round
+    rounds.py      does the steps of one round, in their order
     advice.py      words the warnings about what a round leaves as it is
     report.py      collects what a round has done
     remotes.py     runs the rounds; lists, approves and forgets sources

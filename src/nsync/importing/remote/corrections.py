@@ -14,7 +14,7 @@ wait, since the source may have detached them.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from concurrent.futures import Executor
 from functools import partial
 from typing import Optional, Union
@@ -25,7 +25,7 @@ from nsync.importing.remote import removals
 from nsync.importing.remote.calls import DIDS_MAX, IN_UNKNOWN_STATE, RucioCalls
 from nsync.importing.remote.choice import ALL, COLUMNS, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
-from nsync.importing.remote.plan import FAILURES_MAX, PlannedDid, has_states
+from nsync.importing.remote.plan import FAILURES_MAX, Plan, has_states
 from nsync.importing.remote.reading import BATCH_DIDS
 from nsync.importing.remote.report import RoundReport
 from nsync.importing.remote.tables import SourceDid
@@ -43,9 +43,8 @@ class Corrections:
         self, calls: RucioCalls, importer: Importer, choice: SourceChoice, scopes: LocalScopes, report: RoundReport
     ) -> None:
         self._calls, self._importer, self._choice, self._scopes, self._report = calls, importer, choice, scopes, report
-        self.selected: Mapping[Did, PlannedDid] = {}
-        self.unchanged: Collection[Did] = ()
-        """The DIDs that are still selected, but are not read (`Planner.unchanged`)."""
+        self.plan = Plan()
+        """It is empty until the round has planned."""
         self._causes: dict[Did, Optional[Cause]] = {}
         self._failures = 0
 
@@ -98,8 +97,8 @@ class Corrections:
         if entry is not None:
             is_draft = entry.state == DRAFT
             return ImportedValues(row.did, row.did, metadata, None if is_draft else entry, only_removes=is_draft)
-        planned = self.selected.get(did)
-        is_selected = did in self.unchanged or (planned is not None and (planned.is_marked or planned.is_content))
+        planned = self.plan.selected.get(did)
+        is_selected = did in self.plan.unchanged or (planned is not None and (planned.is_marked or planned.is_content))
         opendata = OpenDataValues(None) if self._choice.publish else None
         return ImportedValues(row.did, row.did, metadata, opendata, only_removes=not is_selected)
 

@@ -174,9 +174,17 @@ class SourceReader:
     """Reads for one round. `pool` sends the requests of one batch side by side."""
 
     def __init__(
-        self, calls: RucioCalls, pool: Executor, storage: SourceStorage, choice: SourceChoice, scopes: LocalScopes
+        self,
+        calls: RucioCalls,
+        pool: Executor,
+        storage: SourceStorage,
+        choice: SourceChoice,
+        scopes: LocalScopes,
+        checked: Mapping[Did, bool],
     ) -> None:
         self._calls, self._pool, self._storage, self._choice, self._scopes = calls, pool, storage, choice, scopes
+        self.checked = checked
+        """The DIDs that --publish makes public, each with whether it has done so before."""
         self.files_read = 0
         self.sample: Optional[Did] = None
         """Names some file that was read."""
@@ -184,8 +192,6 @@ class SourceReader:
         """The last error, once too many DIDs in a row have failed."""
         self._failures = 0
         self._newer: dict[Did, Optional[SourceRow]] = {}
-        self.checked: Mapping[Did, bool] = {}
-        """The DIDs that --publish makes public, each with whether it has done so before."""
 
     def read(self, batch: Sequence[PlannedDid], spool: Spool) -> list[Reading]:
         """Returns each DID whole, or the error for which it cannot be read. A batch that fails is

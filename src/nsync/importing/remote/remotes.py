@@ -27,7 +27,8 @@ from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.remote.connection import RequestLimits, SourceConnection, SourceUnreachable
 from nsync.importing.remote.login import SourceLogin, completed
 from nsync.importing.remote.report import FAILED, WAITING, RoundReport
-from nsync.importing.remote.rounds import REMOVED_MAX, ImportRound, RoundTerms
+from nsync.importing.remote.round_state import RoundTerms
+from nsync.importing.remote.rounds import REMOVED_MAX, ImportRound
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, REMOVED, ImportOutcome

@@ -6,7 +6,7 @@ It compares the source's list with the rows here, so it needs nothing that the i
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Set
 from contextlib import closing, contextmanager, suppress
 
 from sqlalchemy.exc import DBAPIError
@@ -47,6 +47,8 @@ class Suspensions:
         self._listed: dict[Did, Did] = {}
         """The DIDs that the source lists as SUSPENDED, by each name that they can have here."""
         self.written: set[Did] = set()
+        self.lowered: Set[Did] = frozenset()
+        """The items that lie in SUSPENDED data, so that nothing may show them again."""
         self.lock = threading.RLock()
         """Held while states are written, so that no older reading undoes a suspension."""
 
@@ -62,8 +64,9 @@ class Suspensions:
             if confirmed := self._confirmed(calls, [did for did, row in rows.items() if row.opendata != SUSPENDED]):
                 self._write(confirmed)
 
-    def follow_parents(self, dids: Collection[Did]) -> None:
+    def follow_parents(self, dids: Set[Did]) -> None:
         """Suspends the PUBLIC ones among these items, which lie in SUSPENDED data."""
+        self.lowered = dids
         with self.lock:
             for outcome in self._importer.suspend(sorted(dids)):
                 if outcome.result == CHANGED:
