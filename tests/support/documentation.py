@@ -8,8 +8,9 @@ what people type, one after another, and what they see:
 
 `atlas$` is the operator of atlas, and `alice@cms$` is a user of cms. These blocks are played
 (tests/system/documentation/test_console_blocks.py), and so are the programs in ```python that
-follow them. The four starting pages are played too (test_starting_pages.py there). In all other
-blocks, it is only checked that the commands exist.
+follow them. Pages that cannot share a testbed have members of their own (test_own_members.py there).
+The four starting pages are played too (test_starting_pages.py). In all other blocks, it is only
+checked that the commands exist.
 """
 
 from __future__ import annotations
@@ -26,6 +27,12 @@ from nsync.rucio_access.host import release
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted(ROOT.glob("deploy/**/*.md")), *sorted(ROOT.glob("docs/**/*.md"))]
+WITH_OWN_MEMBERS = {
+    name: ROOT / f"docs/operator/{name}.md" for name in ("ending", "grants", "members", "monitoring", "sidecar")
+}
+"""The pages that change who is a member, stop a node, or show the state of a whole federation."""
+ANSWERS = (0, 3, 4, 5)
+"""The exit codes with which a command has done what it should (docs/reference/codes.md)."""
 
 _FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _INDENTED = re.compile(r"(?:(?<=\n\n)|\A)(?: {4,}.*\n+)+")
@@ -63,6 +70,20 @@ def steps(document: Path) -> list[Step]:
             else:
                 found[-1] = found[-1]._replace(shown=f"{found[-1].shown}{line}\n")
     return found
+
+
+def does_as_shown(step: Step, seen: str, code: int) -> bool:
+    """Compares what one sees with what the document shows. `rucio` often ends with 0 after an
+    error."""
+    parts = [re.escape(part.strip()) for part in plain(step.shown or "...").split("...")]
+    return code in ANSWERS and "ERROR" not in seen and re.fullmatch(".*".join(parts), plain(seen)) is not None
+
+
+def plain(text: str) -> str:
+    """Returns a text without colours, with single spaces, and with # for each number that may
+    differ."""
+    text = re.sub(r"\x1b\[[\d;]*m", "", text)
+    return " ".join(re.sub(r"\d+:\d\d:\d\d|\d{3,}|\b\d+(?= m?s\b)", "#", text).split())
 
 
 def blocks(document: Path) -> list[str]:

@@ -21,7 +21,7 @@ from nsync.testbed.instance import client_environment, reader_environment, serve
 from nsync.testbed.layout import Layout
 from nsync.testbed.programs.proxy import read_cut
 from tests.support import idle_nodes
-from tests.support.documentation import DOCUMENTS, ROOT, Step, steps
+from tests.support.documentation import DOCUMENTS, ROOT, WITH_OWN_MEMBERS, Step, does_as_shown, steps
 from tests.support.programs.shells import Shell
 from tests.support.testbed_commands import query
 from tests.support.testbeds import open_directory, running
@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600
 
 FIRST = ROOT / "docs/started/try_it.md"
 """The document that is played before each of the others."""
-OTHERS = [path for path in DOCUMENTS if path != FIRST and steps(path)]
+OTHERS = [path for path in DOCUMENTS if path not in (FIRST, *WITH_OWN_MEMBERS.values()) and steps(path)]
 
 REST_S_MAX = 180
 """A repair takes several rounds of Rucio's daemons."""
@@ -39,8 +39,6 @@ REPORTS = re.compile(
     r"nsync (status|doctor|copies|query|peer ping|conflict list|did (list|status|withheld|withdrawn))\b"
 )
 """The commands that change nothing, and show what the background jobs of a node find out later."""
-ANSWERS = (0, 3, 4, 5)
-"""The exit codes with which a command has done what it should (docs/reference/codes.md)."""
 UNFINISHED = {
     "transfers": "SELECT 1 FROM requests",
     "replicas to copy or repair": "SELECT 1 FROM replicas WHERE state IN ('B', 'C')",
@@ -115,20 +113,6 @@ def type_step(step: Step, type_command: Callable[[str], tuple[str, int]], where:
         wait_until(is_as_shown, lambda: outcomes[-1], pause_s=COMMAND_PAUSE_S)
     else:
         assert is_as_shown(), outcomes[-1]
-
-
-def does_as_shown(step: Step, seen: str, code: int) -> bool:
-    """Compares what one sees with what the document shows. `rucio` often ends with 0 after an
-    error."""
-    parts = [re.escape(part.strip()) for part in plain(step.shown or "...").split("...")]
-    return code in ANSWERS and "ERROR" not in seen and re.fullmatch(".*".join(parts), plain(seen)) is not None
-
-
-def plain(text: str) -> str:
-    """Returns a text without colours, with single spaces, and with # for each number that may
-    differ."""
-    text = re.sub(r"\x1b\[[\d;]*m", "", text)
-    return " ".join(re.sub(r"\d+:\d\d:\d\d|\d{3,}|\b\d+(?= m?s\b)", "#", text).split())
 
 
 @pytest.mark.parametrize("document", OTHERS, ids=lambda path: str(path.relative_to(ROOT)))
