@@ -8,9 +8,9 @@ what people type, one after another, and what they see:
 
 `atlas$` is the operator of atlas, and `alice@cms$` is a user of cms. These blocks are played
 (tests/system/documentation/test_console_blocks.py), and so are the programs in ```python that
-follow them. Pages that cannot share a testbed have members of their own (test_own_members.py there).
-The four starting pages are played too (test_starting_pages.py). In all other blocks, it is only
-checked that the commands exist.
+follow them. Pages that cannot share a testbed have members of their own (test_own_members.py
+there). The four starting pages are played too (test_starting_pages.py). In all other blocks, it is
+only checked that the commands exist.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def plain(text: str) -> str:
     """Returns a text without colours, with single spaces, and with # for each number that may
     differ."""
     text = re.sub(r"\x1b\[[\d;]*m", "", text)
-    return " ".join(re.sub(r"\d+:\d\d:\d\d|\d{3,}|\b\d+(?= m?s\b)", "#", text).split())
+    return " ".join(re.sub(r"\d{4}-\d\d-\d\d|\d+:\d\d:\d\d|\d{3,}|\b\d+(?= m?s\b)", "#", text).split())
 
 
 def blocks(document: Path) -> list[str]:

@@ -1,9 +1,9 @@
 """Plays the documents on a testbed: each command of a `console` block is typed by whom the prompt
 names, and must show what the document shows.
 
-`...` stands for any text, and numbers of three digits or more may differ, as may times. Data need a
-moment to reach other instances, so each command waits until the testbed is at rest. A command that
-only reports is then repeated until it shows what it should. Any other is typed once.
+`...` stands for any text, and numbers of three digits or more may differ, as may dates and times.
+Data need a moment to reach other instances, so each command waits until the testbed is at rest. A
+command that only reports is then repeated until it shows what it should. Any other is typed once.
 """
 
 from __future__ import annotations

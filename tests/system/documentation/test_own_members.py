@@ -1,7 +1,7 @@
 """Plays the pages that cannot share a testbed. They get small federations of their own.
 
-A test types the page's `console` blocks, command by command, and does in between what the page tells
-in words. The addresses, files and ids of the page stand for those of the test.
+A test types the page's `console` blocks, command by command, and does in between what the page
+tells in words. The addresses, files and ids of the page stand for those of the test.
 """
 
 from __future__ import annotations
@@ -211,12 +211,13 @@ def play_members(atlas: Member, cms: Member, dune: Member) -> None:
     assert page.steps_left == []
 
 
+@pytest.mark.long
 def test_ending(sites: Sites) -> None:
     babar = sites.founder("babar", "--mirrors", "all")
     cms, heir = sites.second_member("cms", babar), sites.sidecar("babar-heir")
     page, root_key = Transcript("ending", babar, cms), str(heir.home / "babar.key")
     page.people["heir"] = heir
-    page.real.update({"babar.key": root_key, "https://babar.cms.example.org": heir.url})
+    page.real["babar.key"] = root_key
 
     babar.storage.publish("run1", 3, "babar.open")
     babar.storage.protect("run1", scope="babar.open")
@@ -255,6 +256,7 @@ def test_sidecar(sites: Sites) -> None:
     page = Transcript("sidecar", atlas, sidecar)
     page.people.update(sidecar=sidecar, daemons=rucio)
     page.real["https://rucio.ska.example.org"] = rucio.url
+    page.real["root://storage.ska.example.org/"] = f"root://{LOOPBACK}:1/"
     page.real["client.cfg"] = str(rucio.home / "client.cfg")
 
     joining = sidecar.start("join", atlas.invitation(), *sidecar.described)
@@ -270,10 +272,8 @@ def test_sidecar(sites: Sites) -> None:
     sidecar.says("import", "rucio", rucio.url, "--client-config", page.real["client.cfg"])
     wait_until(lambda: atlas.shows("ska.open"), sidecar.said)
     wait_until_idle(sidecar, atlas)
-    page.wait_for("sidecar$ nsync did list")
     page.play("daemons$ rucio-nsync-follow --run-once")
     assert rucio.client("get_opendata_did", scope="atlas.open", name="run1")["state"] == "PUBLIC"
-    page.play("daemons$ rucio-nsync-follow --status")
     assert page.steps_left == []
 
 
