@@ -234,7 +234,7 @@ def test_ending(sites: Sites) -> None:
     page.play("cms$ nsync charter roots")
     wait_for_request(babar, "babar")
     babar.says("approve", "babar", "--yes")
-    wait_until(lambda: "held by its heir cms" in cms.says("charter", "show"), cms.said, pause_s=COMMAND_PAUSE_S)
+    wait_until(lambda: "taken over by its heir cms" in cms.says("charter", "show"), cms.said, pause_s=COMMAND_PAUSE_S)
     babar.stop()
     heir.says("join", cms.invitation(), *heir.as_heir, "--root", root_key, "--yes")
     serve(heir)
