@@ -211,7 +211,6 @@ def play_members(atlas: Member, cms: Member, dune: Member) -> None:
     assert page.steps_left == []
 
 
-@pytest.mark.long
 def test_ending(sites: Sites) -> None:
     babar = sites.founder("babar", "--mirrors", "all")
     cms, heir = sites.second_member("cms", babar), sites.sidecar("babar-heir")
