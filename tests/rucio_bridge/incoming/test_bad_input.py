@@ -251,7 +251,7 @@ def test_a_stamp_a_year_ahead_waits_for_its_time(atlas: Instance) -> None:
     assert ("cms", "d1") not in names(atlas)
     with atlas.engine.connect() as connection:
         waits = Transaction(connection, CHARTER).waiting_reasons(NOW_MS)
-    assert waits[AUTHOR["cms"]].startswith(f"changeset cms 1-1 is stamped {YEAR_MS} ms ahead of the clock here")
+    assert waits[AUTHOR["cms"]].startswith(f"changeset cms 1-1 has a timestamp {YEAR_MS} ms ahead of the clock here")
     assert ahead.frame in atlas.frames(), "atlas passes the segment on"
     atlas.add_scope("atlas")
     atlas.add_did("atlas", "mine")

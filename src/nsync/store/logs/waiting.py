@@ -132,7 +132,7 @@ class WaitingChangesets:
         ahead_ms = changeset.stamp.ms - now_ms
         # A void changeset has no effect, and must not stay a backlog.
         if ahead_ms > AHEAD_MS_MAX and not self._is_void(changeset):
-            return f"is stamped {ahead_ms} ms ahead of the clock here, and is applied once time has caught up"
+            return f"has a timestamp {ahead_ms} ms ahead of the clock here, and is applied once time has caught up"
         for dep in (dep for _, header in changeset.segments for dep in header.deps):
             if self._find(dep) is None:
                 return f"waits for {self.branches.charter.name_of(dep.author)} {dep.seq}, which is not applied here yet"
