@@ -23,7 +23,7 @@ def suspension(record: Json) -> Optional[str]:
             return printable(f"{did_of(record)} was withdrawn by its publisher, and counts as SUSPENDED here")
         return suspended_sentence(did_of(record), tombstone_reason(record.get("document")), related_identifiers(record))
     if inside := list(map(did_of, record["suspended"])):
-        return printable(f"{did_of(record)} holds SUSPENDED data: {some_of(inside)}")
+        return printable(f"{did_of(record)} contains SUSPENDED data: {some_of(inside)}")
     return None
 
 

@@ -188,7 +188,7 @@ class SourceConnection:
                 self._token = None
                 self._token = secret_in(self.login.token_file) if self.login.token_file else self._log_in(session)
             if not self._token.isascii():
-                raise ConfigError(f"{self.login.token_file} holds no token; write only the token into it")
+                raise ConfigError(f"{self.login.token_file} contains no token; write only the token into it")
             return self._token
 
     def _log_in(self, session: requests.Session) -> str:

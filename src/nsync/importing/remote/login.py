@@ -71,7 +71,7 @@ def secret_in(path: Path) -> str:
     """Returns the password or token in a file. Raises ConfigError."""
     text = files.read_text(path).strip()
     if not text or len(text) > SECRET_BYTES_MAX or not text.isprintable():
-        raise ConfigError(f"{path} should hold one line, with only the password or the token")
+        raise ConfigError(f"{path} should contain one line, with only the password or the token")
     return text
 
 
@@ -144,7 +144,7 @@ def _client_section(path: Path) -> dict[str, str]:
     except KeyError:
         cause = "it is not a rucio.cfg with a section [client]"
     except configparser.MissingSectionHeaderError as error:
-        cause = f"it is not a rucio.cfg with a section [client], or line {error.lineno} stands before that section"
+        cause = f"it is not a rucio.cfg with a section [client], or line {error.lineno} comes before that section"
     except configparser.ParsingError as error:
         cause = f"line {error.errors[0][0]} is not NAME = VALUE; correct it, or begin it with #"
     except (configparser.DuplicateOptionError, configparser.DuplicateSectionError) as error:

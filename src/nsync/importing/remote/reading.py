@@ -415,7 +415,7 @@ def _why_it_waits(planned: PlannedDid) -> str:
     if not planned.is_marked or planned.row.did_type == FILE:
         return ""
     if planned.row.did_type == CONTAINER:
-        return "it holds an open dataset, and waits until that is closed" if not planned.is_finished else ""
+        return "it contains an open dataset, and waits until that is closed" if not planned.is_finished else ""
     return "it is open at the source, and waits until it is closed" if planned.row.is_open else ""
 
 

@@ -409,7 +409,7 @@ class ImportRound:
             if any(lost) or self._state.drops_removed_child(planned):
                 writer.leave(planned, WAITING, f"it would lose {what if any(lost) else 'a collection'}")
             else:
-                writer.leave(planned, WAITING, "it holds a collection that differs from the source")
+                writer.leave(planned, WAITING, "it contains a collection that differs from the source")
         for did in sorted(self._state.plan.going):
             self._report.add(
                 ImportOutcome(did, WAITING, self._state.rows[did].files, notes=((WAITING, "it would be removed"),))
