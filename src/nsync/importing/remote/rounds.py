@@ -20,11 +20,10 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from functools import partial
 from typing import Optional
 
 from more_itertools import chunked
@@ -39,13 +38,13 @@ from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes
 from nsync.importing.remote.connection import SourceError
 from nsync.importing.remote.corrections import Corrections
 from nsync.importing.remote.plan import (
-    MISCOUNTED,
     ListedStates,
     Plan,
     PlannedDid,
-    Planner,
+    SourceView,
     has_states,
     listed_open_data,
+    make_plan,
 )
 from nsync.importing.remote.reading import SourceReader
 from nsync.importing.remote.report import FAILED, SKIPPED, WAITING, RoundReport
@@ -62,8 +61,6 @@ from nsync.store.inheritance import reached_from
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import writing_unlocked
 
-PLANS_MAX = 3
-"""Limits how often a round lists containers that disagree with the source's count."""
 READING_PER_PLANNING = 4
 """How many times longer than it has planned a round may read, at least."""
 RECOVERY_S_MAX = 70
@@ -271,36 +268,25 @@ class ImportRound:
 
     def _plan(self, listed: ListedStates, storage: SourceStorage) -> Plan:
         """Finds what is selected and what is gone, and does what needs no reading."""
-        state = self._state
+        state, terms = self._state, self._terms
         # A DID to which the options now give another name is new, and goes under its old name.
         renamed = {did for did in state.here if state.local(state.rows[did].at_source) != did}
         imported = {state.rows[did].at_source: state.rows[did] for did in state.here - renamed}
-        plan = self._ask_for_plan(imported, listed, storage)
+        attached_files = self._attached_files(imported.values())
+        view = SourceView(self._calls, self._asking, terms.choice, imported, terms.pass_ms, listed)
+        plan = make_plan(view, self._scopes, self._importer.given_states, storage.names, attached_files, terms.now_ms)
 
         self._suspensions.follow_parents(plan.lowered)
         self._corrections.plan = plan
         stays = {did: f"{plan.skipped[did]}; it stays here as it was" for did in plan.unchanged}
         # These were looked at, so the source is not stale. With a problem, each round asks again.
-        state.store([imported[did]._replace(read_ms=self._terms.now_ms, problem=why) for did, why in stays.items()])
+        state.store([imported[did]._replace(read_ms=terms.now_ms, problem=why) for did, why in stays.items()])
         for result, reasons in ((FAILED, plan.failed), (SKIPPED, {**plan.skipped, **stays})):
             for did, reason in sorted(reasons.items()):
                 self._report.add(ImportOutcome(state.local(did), result, notes=((result, reason),)))
         # The row of a DID that could not be imported is needed only while that is selected.
         state.drop(state.rows.keys() - state.here - set(map(state.local, plan.selected)))
         return plan._replace(going=plan.going | renamed)
-
-    def _ask_for_plan(self, imported: Mapping[Did, SourceDid], listed: ListedStates, storage: SourceStorage) -> Plan:
-        """Discards a plan with a miscounted container, which may only have been changing."""
-        choice, states_here = self._terms.choice, self._importer.given_states
-        new_planner = partial(Planner, self._calls, self._asking, choice, self._scopes, imported, states_here)
-        attached_files = self._attached_files(imported.values())
-        plan = new_planner(self._terms.pass_ms, listed).plan(storage.names, attached_files)
-        for _ in range(PLANS_MAX - 1):
-            if MISCOUNTED in plan.failed.values():
-                # With the present as the start of the pass, no stored list of children is trusted.
-                planner = new_planner(self._terms.now_ms, listed_open_data(self._calls, choice))
-                plan = planner.plan(storage.names, attached_files)
-        return plan
 
     def _published_by_option(self) -> dict[Did, bool]:
         """Returns the DIDs that --publish makes public, also as content, and that the source has
