@@ -22,7 +22,7 @@ class Release:
     """Describes the drafts that become PUBLIC together."""
 
     records: tuple[UploadedRecord, ...]
-    """The drafts, as the release leaves them."""
+    """The drafts, as the publication leaves them."""
     already_public: tuple[str, ...]
     """The named or matched records that are PUBLIC already, and stay as they are."""
     files: int
