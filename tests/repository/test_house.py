@@ -161,6 +161,65 @@ def test_a_private_key_is_always_a_secret() -> None:
     assert found == []
 
 
+_REPLACED_WORDS = {
+    r"vouch\w*": "trust",
+    r"slips?": "typo",
+    r"stamp(s|ed)?": "timestamp",
+    r"void(s|ed)?": "without effect",
+    r"anchors?": "the newest charter that the node has accepted",
+    r"outbox": "the queue of unpublished changes",
+    r"leftovers?": "a row that stays",
+    r"drain(s|ed)?": "publish",
+    r"materiali[sz]e[sd]?": "write",
+}
+"""Words of the implementation, each with what users read in its place."""
+_STORED_OR_PINNED = {
+    "charter anchor",
+    "documents anchor",
+    "drained while restored",
+    "faults of earlier drains",
+    "has no stamp",
+    "stamp against restores",
+}
+"""Names of stored values, and an error of the conformance vectors."""
+
+
+def _replaced_words_in(text: str) -> list[str]:
+    """Codes, files and links do not count, such as `stamp-ahead` and `nsync.key.anchor`."""
+    return [
+        f"write {better!r} for {found[0]!r} in: {text.strip()}"
+        for word, better in _REPLACED_WORDS.items()
+        if (found := re.search(rf"(?<![\w.`#/-]){word}(?![\w`-])", text, re.IGNORECASE))
+    ]
+
+
+def test_messages_use_ordinary_words() -> None:
+    found = []
+    for path in SOURCE.rglob("*.py"):
+        source = path.read_text(encoding="utf-8")
+        if "migrations" in path.parts or not _replaced_words_in(source):
+            continue
+        nodes = list(ast.walk(ast.parse(source)))
+        # Docstrings and the texts of assertions are for developers.
+        skipped = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        skipped |= {node.msg for node in nodes if isinstance(node, ast.Assert) and node.msg}
+        for node in nodes:
+            text = node.value if isinstance(node, ast.Constant) and node not in skipped else None
+            is_message = isinstance(text, str) and " " in text and not re.search("SELECT|TABLE", text)
+            if is_message and text not in _STORED_OR_PINNED:
+                found += _replaced_words_in(str(text))
+    assert found == []
+
+
+def test_the_manual_uses_ordinary_words() -> None:
+    found = []
+    for folder in ("started", "user", "operator"):
+        for path in (ROOT / "docs" / folder).glob("*.md"):
+            for line in path.read_text(encoding="utf-8").splitlines():
+                found += [f"{path.name}: {advice}" for advice in _replaced_words_in(line)]
+    assert found == []
+
+
 def test_a_function_that_is_named_like_a_list_returns_one() -> None:
     """Name one that writes for what it does. Commands and the guards of Rucio's routes have the
     names of these."""
