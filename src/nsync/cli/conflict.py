@@ -316,8 +316,7 @@ def _print_conflicts(unresolved: Unresolved, all_: bool) -> None:
 def _print_rule(conflict: OpenConflict, me: str) -> None:
     who = " or ".join(f"{name} (this instance)" if name == me else name for name in conflict.who)
     click.echo(
-        f"conflict: {conflict.conflict.rule}\n  who must act: "
-        f"{who or 'nobody; the members that could resolve it have left'}"
+        f"conflict: {conflict.conflict.rule}\n  who must act: {who or 'nobody; the members concerned have left'}"
     )
 
 

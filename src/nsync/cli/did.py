@@ -141,9 +141,7 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool
         click.echo(f"files unlocked: {result.files}{last}. Rucio's judge removes their locks")
 
 
-@click.command(
-    short_help="Look for the bytes of replicas whose rows were restored.", epilog=examples("nsync did confirm")
-)
+@click.command(short_help="Look for the bytes of restored replicas.", epilog=examples("nsync did confirm"))
 @click.option(
     "--tape",
     "tapes",

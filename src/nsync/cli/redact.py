@@ -72,9 +72,7 @@ def redact(
     dialogue = AskingOnStderr(terminal.yes)
     if cancel:
         if dids or keys or with_content:
-            raise click.UsageError(
-                "--cancel takes back the whole redaction request; leave out DIDS, --key and --with-content"
-            )
+            raise click.UsageError("--cancel takes back the whole request; leave out DIDS, --key and --with-content")
         _print_cancelled(library.redacting.cancel(dry_run, signing, dialogue), dry_run, json_)
         return
     if not dids:
@@ -127,10 +125,7 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
         click.echo(f"the redaction of {counted(report.redacted, 'old value')} is approved:")
         for name, (state, why) in sorted(report.instances.items()):
             click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")
-        click.echo(
-            "this report covers the logs. If another member still has such a value in its Rucio, 'nsync status' "
-            "there says so"
-        )
+        click.echo("this covers the logs; if a member still has such a value in its Rucio, its 'nsync status' says so")
     for field in map(quoted, report.repeated):
         click.echo(
             f"the CURRENT value of {field} repeats a redacted one; the owner of the DID must correct it, and run "
@@ -145,10 +140,7 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
     if remaining := [field for field in report.remaining if field not in (*report.repeated, *report.withheld)]:
         command = library.redacting.command_for([Attribute(did, field) for field in remaining])
         names = ", ".join(map(quoted, remaining))
-        click.echo(
-            f"a further old value of {names} STAYS in the logs; to remove it, the owner of the DID runs: "
-            f"{printable(command)}"
-        )
+        click.echo(f"a further old value of {names} STAYS in the logs; the DID's owner runs: {printable(command)}")
     for field in map(quoted, report.concurrent):
         click.echo(
             f"a concurrent value of {field} STAYS in the logs: it was set without knowledge of the current one. The "
@@ -157,10 +149,7 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
     for field in (quoted(field) for field in report.in_rows if field not in report.withheld):
         click.echo(f"this Rucio still has an old value in {field}; change or remove it in Rucio")
     for field in map(quoted, report.imported):
-        click.echo(
-            f"the source of an import last had an old value in {field}; correct it there, or the next import writes "
-            "it again"
-        )
+        click.echo(f"the source of an import last had an old value in {field}; correct it there, or it comes back")
     if report.is_erased:
         click.echo(f"{printable(str(did))} was erased, but members with a copy still have its old metadata.")
         click.echo(f"To remove that, its owner runs: nsync did withdraw {quote(str(did))}")

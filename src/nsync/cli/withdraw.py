@@ -230,10 +230,7 @@ def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
                 f" nsync did withdraw --delete-files {join(map(str, (report.did, *report.spared)))}"
             )
         for transfer in report.transfers:
-            click.echo(
-                "  a transfer may leave a file on the storage that Rucio does not list: "
-                f"{library.deletion_texts.destination(transfer)}"
-            )
+            click.echo(f"  a transfer may leave an unregistered file: {library.deletion_texts.destination(transfer)}")
         if report.archives:
             click.echo(f"  your copy of an archive has its bytes: {some_of(list(map(str, report.archives)))}")
         if report.holds_shared:

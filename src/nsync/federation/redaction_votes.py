@@ -63,14 +63,9 @@ def _listing(home: str, fields: Sequence[OldField]) -> str:
         lines.append(f"{quoted(did)}  {quoted(field)}  published {', '.join(stated[:TIMES_SHOWN_MAX])}{more}")
     if len(fields) > FIELDS_SHOWN_MAX:
         lines.append(f"and {counted(len(fields) - FIELDS_SHOWN_MAX, 'further field')}")
-    return (
-        "\n  ".join(lines)
-        if fields
-        else (
-            "The values are removed here already. New members cannot get the redacted logs until this vote has a "
-            "majority."
-        )
-    )
+    if not fields:
+        return "The values are removed here already. New members need this vote to get the redacted logs."
+    return "\n  ".join(lines)
 
 
 def old_fields(values: Iterable[OldValue]) -> list[OldField]:

@@ -136,10 +136,7 @@ def check_competing(
             if organisation not in signed_by or not can_split:
                 dialogue.warn(f"{text}. Only one can stay in effect; agree with the members on which comes first")
             elif signing.sign_both:
-                dialogue.warn(
-                    f"{text}. Nobody may sign that other version any more: if both get a majority, the federation "
-                    "SPLITS"
-                )
+                dialogue.warn(f"{text}. Nobody may sign that other version any more, or the federation SPLITS")
             else:
                 raise ConfigError(
                     f"nothing is signed: {text}. If both got a majority, the federation would split. Wait until that"

@@ -38,11 +38,7 @@ def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: 
             if details is not None and parent in parents:
                 missing[parent][child] = details
             elif parent.scope in site.scopes.owners:
-                note(
-                    child,
-                    Code.WAITING,
-                    f"it waits for {parent}, which contains it and cannot be written into this Rucio",
-                )
+                note(child, Code.WAITING, f"it waits for {parent}, which contains it and cannot be written here")
     # Old links go first, so that they form no cycle with the new ones.
     for parent, row in site.did_rows(extra).items():
         if site.is_followed(row):
@@ -152,11 +148,7 @@ def _detach(site: Site, parent: Did, parent_type: DIDType, children: list[Did], 
     else:
         # Rucio's judge would unlock the local copies, and no other member may cause that.
         for child in children:
-            note(
-                child,
-                Code.LOCAL_RULE,
-                f"its owner has detached it from {parent}, but it stays attached here until {rule} ends",
-            )
+            note(child, Code.LOCAL_RULE, f"it was detached from {parent}, but stays in it here until {rule} ends")
 
 
 def bystanders(site: Site) -> list[Did]:
@@ -220,11 +212,7 @@ def _without_cycles(site: Site, container: Did, children: dict[Did, DidDetails],
     fitting = {}
     for child, details in children.items():
         if child in above:
-            note(
-                child,
-                Code.WAITING,
-                f"it cannot be attached to {container} yet, since it still contains that container in this Rucio",
-            )
+            note(child, Code.WAITING, f"it cannot be attached to {container} yet, which it still contains here")
         else:
             fitting[child] = details
     return fitting

@@ -31,9 +31,7 @@ def duties(site: Site, withdrawn: Mapping[Did, Did]) -> dict[Did, Misfit]:
 
 
 def _held_replicas(site: Site, files: list[Did]) -> dict[Did, str]:
-    held = {
-        did: "a rule or a transfer still uses its replica at another member" for did, _ in replicas.in_use(site, files)
-    }
+    held = {did: "a rule or a transfer still uses its remote replica" for did, _ in replicas.in_use(site, files)}
     return held | dict.fromkeys(_stored(site, files), "the reaper deletes its replica once no rule locks it")
 
 

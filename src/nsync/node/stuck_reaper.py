@@ -25,6 +25,4 @@ def job(bridge: Bridge, threads: JobThreads) -> Job:
             await threads.write(stuck_reaper.free, bridge.database, stuck)
         return Pause(INTERVAL_S)
 
-    return Job(
-        step, ErrorPolicy("the open-data rows that block Rucio's reaper could not be deleted", Pause(INTERVAL_S))
-    )
+    return Job(step, ErrorPolicy("the open-data rows that block the reaper could not be deleted", Pause(INTERVAL_S)))

@@ -412,7 +412,7 @@ def check_succession(before: CharterBody, after: CharterBody) -> None:
     for key, ends in before.closed.items():
         if not set(ends) <= set(after.closed.get(key, ())):
             raise ConfigError(
-                f"charter: a last valid position of the revoked key {key.hex()} is missing; none may be removed"
+                f"charter: a last valid position of the revoked key {key.hex()} is missing; all must stay"
             )
 
 

@@ -48,9 +48,7 @@ class Anchor(NamedTuple):
             declined = frozenset(map(bytes.fromhex, value["declined"]))
             return cls(bytes.fromhex(value["version"]), str(value["organisation"]), int(value["chosen_ms"]), declined)
         except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
-            raise ConfigError(
-                f"it does not say which charter the node has accepted ({type(error).__name__}: {error})"
-            ) from error
+            raise ConfigError(f"it names no accepted charter ({type(error).__name__}: {error})") from error
 
 
 class CharterLines(NamedTuple):

@@ -92,9 +92,7 @@ def read_entry(entry: Any, locations: Locations, imported: Collection[str] = ())
 def _check_characters(uri: str, address: FileAddress, replica: ImportedReplica, locations: Locations) -> None:
     """Raises ValueError if a character would change its meaning. Rucio stores a path decoded."""
     if address.scheme in WEB_SCHEMES and "%2f" in uri.lower():
-        raise ValueError(
-            "has %2F, which Rucio would list as a slash; write a slash instead, if its server then finds the same file"
-        )
+        raise ValueError("has %2F, which Rucio would list as a slash; write a slash, if its server accepts that too")
     if "?" in replica.path and any(
         is_signed(pfn) or scheme_of(pfn) not in WEB_SCHEMES for pfn in locations.pfns(replica)
     ):

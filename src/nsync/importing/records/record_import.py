@@ -246,9 +246,7 @@ class RecordImport:
                 all_bytes += gain.bytes
                 is_mirrored = is_mirrored or gain.is_mirrored
         if not has_candidate:
-            self._dialogue.warn(
-                "--expand-indexes matches nothing: no published record lacks the files that its indexes list"
-            )
+            self._dialogue.warn("--expand-indexes matches nothing: no published record lacks the files of its indexes")
         if expandable:
             self._dialogue.note(
                 f"In all {size(all_bytes)}. The rules of mirrors copy new files even if that exceeds their budgets."
@@ -257,10 +255,7 @@ class RecordImport:
             return expandable
         if is_mirrored:
             self._dialogue.confirm("Have the operators of these mirrors agreed?")
-        elif (
-            expandable
-            and self._dialogue.offer("Mirrors that are not listed here may copy the new files. Continue?") is False
-        ):
+        elif expandable and self._dialogue.offer("Further mirrors may copy the new files. Continue?") is False:
             raise ConfigError("nothing is imported")
         return expandable
 

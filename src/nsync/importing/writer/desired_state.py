@@ -245,9 +245,7 @@ def open_data_values(given: OpenDataValues, report: ItemReport) -> Values:
             f"its record id was left out: Rucio {release.installed()} has no record ids, which need Rucio 39",
         )
     elif not 0 <= given.record_id <= RECORD_MAX:
-        report.note(
-            "record-id", f"its record id {given.record_id} was left out: Rucio stores record ids from 0 to {RECORD_MAX}"
-        )
+        report.note("record-id", f"its record id {given.record_id} was left out: Rucio allows only 0 to {RECORD_MAX}")
     else:
         values[fields.RECORD] = given.record_id
     return values

@@ -50,8 +50,7 @@ class ImportPreview:
         for the operator."""
         waiting = sorted({(withheld.as_pattern(doubt.key), doubt.reason) for doubt in self._doubts})
         doubtful = (
-            f"the node would withhold {key} from the other members until you decide: {reason}"
-            for key, reason in waiting
+            f"the node would withhold {key} from the peers until you decide: {reason}" for key, reason in waiting
         )
         return [*misread.problems(), *self._unloaded, *doubtful]
 

@@ -194,10 +194,7 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
     for member in known_documents.charter().organisations if len(known_documents) else ():
         if not needs_manifest(known_documents, member.name):
             continue
-        text = (
-            f"the replaced root keys of {member.name} can still add keys for its instances until a new one signs a "
-            "manifest"
-        )
+        text = f"the replaced root keys of {member.name} can still add keys to it until a new one signs a manifest"
         key_owner = heir_of(known_documents, member.name) or member.name
         if key_owner == own_organisation and has_new_heir(known_documents, member.name):
             yield Fault.advising(

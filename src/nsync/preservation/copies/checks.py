@@ -162,8 +162,7 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
     members = len([organisation for organisation in settings.charter.organisations if not organisation.has_left])
     if dataset.copies == members and members < settings.copies_min:
         return (
-            f"all members have a copy, so invite another member, or set [nsync] copies_min = {members} and reload the "
-            "node"
+            f"all members have a copy, so invite a new one, or set [nsync] copies_min = {members} and reload the node"
         )
     for holding in dataset.holdings:
         if not holding.is_whole and (advice := _how_to_complete(holding, dataset, settings)):

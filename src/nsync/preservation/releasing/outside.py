@@ -91,10 +91,7 @@ class Outside:
         """Returns what the operator is told of a bad replica. An own one is also stored as bad,
         unless its row has changed since it was read."""
         if rse.fact.instance != self._database.me.name:
-            return (
-                f"{answer.text}; it still counts as a copy until {rse.fact.instance} runs 'nsync verify', so tell its "
-                "operator"
-            )
+            return f"{answer.text}; it counts as a copy until {rse.fact.instance} runs 'nsync verify', so tell them"
         with self._database.writing_rucio(snapshot=False) as tx:
             if copy.is_like(local_copies.of_files(tx.session, [copy.did]).get((rse.id, copy.did))):
                 bad = BadCopy(rse.id, copy.did, FINDINGS[answer.outcome], answer.reason, wall_ms(), wall_ms())

@@ -33,10 +33,7 @@ class Returned(NamedTuple):
 
     def __str__(self) -> str:
         files = "1 file" if self.files == 1 else f"{self.files} files"
-        return (
-            f"{self.did}, {files} at {self.rse}: no rule protects what this Rucio got back from its peers after the "
-            "restore"
-        )
+        return f"{self.did}, {files} at {self.rse}: no rule protects what this Rucio got back after its restore"
 
 
 def remember(session: Session, rows: Sequence[tuple[str, str, str]]) -> None:

@@ -142,9 +142,7 @@ def check(catalogue: Catalogue, order: Order) -> list[OldValue]:
         if not all(map(redaction.includes, earlier)):
             raise _refusal(f"another redaction of {name} came first. {order.home} runs 'nsync did redact' again")
         if body_hash(blanks.blanked(ops, row.first, redaction.masks)) != redaction.body:
-            raise _refusal(
-                f"it would change the log of {name} in more than the old values, by the copy of that log here"
-            )
+            raise _refusal(f"it would change the log of {name} in more than the old values, by its copy here")
         approved = {at for before in earlier for at in statements_in(catalogue, before, row)}
         named.update(set(statements_in(catalogue, redaction, row)) - approved)
 
