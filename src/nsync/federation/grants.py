@@ -186,7 +186,7 @@ def _about_replicas(revoked: Grant, remaining: Sequence[ListedGrant]) -> Iterato
             "them from the namespace now. They no longer count as copies."
         )
     if revoked == mirror_grants.grant_for(to, scope):
-        yield (f"[nsync] mirrors does not renew this grant. To give it back: 'nsync grant add {to} {scope} replica'")
+        yield f"[nsync] mirrors does not renew this grant. To give it back: 'nsync grant add {to} {scope} replica'"
 
 
 def listing() -> list[ListedGrant]:
