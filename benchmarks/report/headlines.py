@@ -59,7 +59,7 @@ def readme(results: Results) -> Iterator[str]:
     if release := rows.get("release_vs_client"):
         ours, theirs, no_meta = (_about(release.figures[side]) for side in ("ours", "rival", "rival_no_meta"))
         question = f"How fast are {release.figures['units']:,.0f} new files registered at another Rucio?"
-        rival = f"a script with `rucio.client`: {theirs} files/s, or {no_meta} without GUIDs and events"
+        rival = f"a script with `rucio.client`: {theirs} files/s, or {no_meta} files/s without GUIDs and events"
         lines.append((question, f"{ours} files/s", rival))
     if delay := rows.get("commit_to_visible_ms"):
         question = "How soon does a new dataset of five files appear at another Rucio?"
@@ -80,7 +80,8 @@ def _cost(rows: Mapping[str, Row]) -> tuple[str, str, str]:
     usual, worst = workloads["release"], workloads[name]
     ours = f"{_about(whole_us(usual) / 1000)} ms for each new file; "
     ours += f"{_about(whole_us(worst) / 1000)} ms in the worst case ({WORKLOADS[name].title})"
-    theirs = f"{LOGICAL}: {_about(usual['logical'] / 1000)} ms and {_about(worst['logical'] / 1000)} ms"
+    theirs = f"{LOGICAL}: {_about(usual['logical'] / 1000)} ms for each new file; "
+    theirs += f"{_about(worst['logical'] / 1000)} ms in that case"
     return "How much CPU time does sharing take, at both ends together?", ours, theirs
 
 

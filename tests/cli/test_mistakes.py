@@ -70,7 +70,7 @@ MISTAKES = [
     ("dashboard --listen {}", "127.0.0.1:84800", 2, "a port is a number"),
     *((f"peer {one} {{}}", "Belle2", 1, NO_INSTANCE) for one in ("ping", "reset", "show")),
     ("conflict accept {} --partial", "cms 1-9", 1, "nothing is parked as 'cms 1-9'"),
-    ("conflict publish {} --yes", "cms 1-9 left", 1, "nothing of 'cms 1-9 left'"),
+    ("conflict publish {} --yes", "cms 1-9 left", 1, "'cms 1-9 left' has no rows"),
     ("conflict show {}", "atlas/DISC", 0, "Did you mean 'atlas/DISK'?"),
     ("log {}", "atlas.common:frist", 1, NO_DID),
     ("explain {}", "atlas.comon:first", 1, NO_SCOPE),
