@@ -39,13 +39,13 @@ def named(given: Union[Name, keys.Did], argument: str = "did") -> Did:
 
 
 def did(given: Name, argument: str = "did") -> keys.Did:
-    """Returns the core's key of a DID. Raises ValueError or TypeError."""
+    """Returns the key of a DID in the merge rules. Raises ValueError or TypeError."""
     key: keys.Did = core_key(named(given, argument))
     return key
 
 
 def dids(given: Iterable[Name]) -> set[keys.Did]:
-    """Returns the core's keys of a list of DIDs. Raises ValueError or TypeError."""
+    """Returns the keys of a list of DIDs in the merge rules. Raises ValueError or TypeError."""
     if isinstance(given, (str, keys.Did, Mapping)):
         raise TypeError(f"dids={fields.show(given)} is not a list of DIDs")
     return {did(name, "dids") for name in given}
