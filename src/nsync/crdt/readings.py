@@ -1,15 +1,19 @@
 """Defines the replicated sets and maps that the shared namespace is made of. Read it from top to
 bottom.
 
-Each author makes statements about keys: `Assert(key, value)` or `Retract(key)`. Only the author's
-own last statement about a key matters. So two copies are merged by keeping the greater number of
-each author: in any order, any number of times, with the same result. What a key shows is then a
-*reading* of these statements:
+Each author makes numbered statements about keys: `Assert(key, value)` or `Retract(key)`. Only the
+author's own last statement about a key matters. So two copies are merged by keeping, for each key
+and author, the statement with the greater number: in any order, any number of times, with the same
+result. What a key shows is then a *reading* of these statements:
 
     standing    a set: what one author adds while another one removes it stays
     maximal     a register: a value stays until a later statement has seen it
     newest      a map: the causally last value shows, and of two concurrent values the one with
                 the greater stamp
+
+atlas and cms each set a title, and neither has seen the other's. Both statements are maximal, and
+the map shows the one with the greater stamp. Then atlas, which has seen both, sets a third title.
+Only that one is maximal, whatever its stamp is.
 
 A reading asks only one question: had this statement seen that one? `Past` answers it. This module
 knows nothing of Rucio, signatures or networks.
@@ -48,8 +52,8 @@ class Past(Protocol):
 
 
 class Slot(NamedTuple):
-    """The statement of one author about one key: it asserts `value`, or withdraws the
-    author's earlier value if `retract` is set (R3.3)."""
+    """The statement of one author about one key: it asserts `value`, or is a Retract if
+    `retract` is set (R3.3). The readings take the slots of one key."""
 
     dot: Dot
     stamp: Stamp
@@ -57,7 +61,7 @@ class Slot(NamedTuple):
     value: Any
     segment: bytes = b""
     """The hash of the segment, where the log has another branch at this position. Two clones
-    can sign at the same time."""
+    can sign with the same stamp, author and number, and the hash then decides their order."""
 
     @property
     def order(self) -> tuple[Stamp, bytes, int, bytes]:
@@ -122,5 +126,5 @@ def latest_per_instance(slots: Sequence[Slot], past: Past, same: SameInstance) -
 
 def earliest_per_instance(slots: Sequence[Slot], past: Past, same: SameInstance) -> list[Slot]:
     """Returns the first statement of each instance. There are several if the log of the instance
-    has branches."""
+    has branches. The identity of a DID is chosen among these (R3.6)."""
     return [slot for slot in slots if not any(same(other, slot) and past.saw(slot.dot, other.dot) for other in slots)]

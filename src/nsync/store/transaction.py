@@ -1,10 +1,16 @@
 """Reads and changes the logs and the catalogue in one transaction: stores segments, applies
 changesets, and publishes own ones (R4.2-R4.4).
 
-This takes two steps, each with its own commit. `store` saves verified segments, so nothing that was
-acknowledged is lost. `apply_next` applies the next changeset whose deps are applied. It updates the
-index, the pasts, the catalogue and the head in the caller's transaction. With the bridge, the same
-transaction writes Rucio's rows. An own changeset takes the same way, in one transaction.
+This takes two steps, each with its own commit. `store` saves verified segments, so nothing that a
+peer has delivered is lost. `apply_next` applies the next changeset whose deps are applied. In the
+caller's transaction, it updates the index of statements by key, the pasts, the catalogue, the feed,
+and how far the branch is applied. With the bridge, the same transaction writes Rucio's rows.
+
+An own changeset takes the same way, in one transaction. So the same code judges it here and at
+every peer, and all get the same catalogue.
+
+A `Transaction` also answers what peers ask about the logs, reads grants, and derives the catalogue
+again after a new charter, after an upgrade, or on request.
 """
 
 from __future__ import annotations
@@ -77,15 +83,19 @@ class Transaction:
     def __init__(self, connection: Connection, charter: Charter) -> None:
         self.connection = connection
         self.branches = Branches(connection, charter)
+        """The branches of all logs, with their pasts and grants. Each is stored up to the seq
+        `last`, and applied up to the seq `applied`."""
         self._waiting = WaitingChangesets(connection, self.branches)
         self._catalogue: Optional[Catalogue] = None
         self._in_groups: Optional[GroupUpdater] = None
+        """Set only within `applying_several`, like `_feed_rows`."""
         self._feed_rows: Optional[list[feed.FeedRow]] = None
         self.applying: Optional[bytes] = None
         """The author of the changeset that is being applied, for the caller to use after an
         error."""
         self.notes_before = False
-        """Whether the feed gets `FeedRecord.before`."""
+        """Whether the feed also says what the changed DIDs showed before. Only the library sets
+        it."""
 
     @property
     def charter(self) -> Charter:
@@ -150,7 +160,8 @@ class Transaction:
     # ---- applying
 
     def heads(self) -> dict[int, BranchRow]:
-        """Returns the branches with an applied head that no other applied branch continues."""
+        """Returns, by id, the branches whose applied parts together are all that is applied here. A
+        branch is left out if another one continues it from its last applied segment."""
         applied = {id: branch for id, branch in self.branches.by_id.items() if branch.head is not None}
         continued = {(branch.parent, branch.first - 1) for branch in applied.values()}
         return {id: branch for id, branch in applied.items() if (id, branch.applied) not in continued}
@@ -184,7 +195,9 @@ class Transaction:
                 self._waiting.refuse(changeset.branch, str(error))
                 continue
             self.applying = author
-            # Only a void changeset gets here before its time. Nothing may depend on it (`deps`).
+            # A changeset whose stamp lies in the future waits (R3.7), unless its key is revoked and
+            # it is void. That is noted, since an own changeset that named it as a dep would need an
+            # even later stamp, and would wait at every peer.
             if changeset.stamp.ms > now_ms + AHEAD_MS_MAX:
                 for branch in {branch for branch, _ in changeset.segments}:
                     note_early(self.connection, branch)
@@ -205,7 +218,7 @@ class Transaction:
         return reasons
 
     def unknown_authors(self) -> set[bytes]:
-        """Returns the authors that complete changesets wait for, and that no document here
+        """Returns the authors that complete changesets wait for, and that no manifest here
         names."""
         deps = (
             dep for changeset in self._waiting.complete() for _, header in changeset.segments for dep in header.deps
@@ -213,6 +226,9 @@ class Transaction:
         return {dep.author for dep in deps if self.charter.by_author(dep.author) is None}
 
     def _apply(self, changeset: StoredChangeset, deps: Sequence[list[LogPosition]], catalogue: bool = True) -> Applied:
+        """Merges a changeset into the catalogue, and adds it to the feed. `deps` has the positions
+        that each of its segments names. `Catalogue.changes` then lists what only this changeset has
+        changed."""
         self.catalogue.changes.clear()
         if self._in_groups is None:
             void = Updater(self.catalogue).apply(changeset, deps, catalogue)
@@ -233,9 +249,13 @@ class Transaction:
 
     @contextmanager
     def applying_several(self) -> Iterator[None]:
-        """Lets `apply_next` work in groups (`update.group`). The catalogue, the heads and the feed
-        are whole only at the end of the block, so within it the caller may read nothing but
-        `Catalogue.changes`. After an error, the caller must roll back."""
+        """Lets `apply_next` derive small changesets in memory, and write the tables once for a
+        group of them.
+
+        The catalogue, the branches and the feed are whole only at the end of the block, so within
+        it the caller may read nothing but `Catalogue.changes`. After an error, the caller must roll
+        back.
+        """
         self._in_groups, self._feed_rows = GroupUpdater(self.catalogue), []
         try:
             with self.branches.saving_at_end():
@@ -272,10 +292,11 @@ class Transaction:
         """Shows what an earlier nsync has stored and could not read. Returns how many entries
         change by it (`Catalogue.changes`)."""
         self.catalogue.changes.clear()
-        record_index.catch_up(self.catalogue)
+        record_index.catch_up(self.catalogue)  # the search index
         if rules_version.is_outdated(self.connection):
-            Updater(self.catalogue).update({})
+            Updater(self.catalogue).update({})  # it derives the keys that newer rules read otherwise
             feed.add_changes(self.catalogue, "an upgrade of nsync")
+        # The charter may have redactions that an earlier nsync has not carried out (R5.10).
         if blanking.is_due(self.connection, self.charter):
             blanking.carry_out(self.catalogue)
             documents.renew_hash(self.connection)
@@ -286,7 +307,7 @@ class Transaction:
         """Changes to a new version of the charter. Returns how many entries change by it
         (`Catalogue.changes`)."""
         adopt(self.catalogue, charter)
-        blanking.carry_out(self.catalogue)
+        blanking.carry_out(self.catalogue)  # removes the values that it redacts (R5.10)
         feed.add_changes(self.catalogue, f"charter version {charter.version}")
         return len(self.catalogue.changes)
 
@@ -326,6 +347,9 @@ class Transaction:
         """Publishes `ops`, if there are any, with the closes that grantees have asked for. This is
         one changeset unless it is very large. Yields each one when it is applied.
 
+        The closes are added here since the changeset sees all that is applied, and so acknowledges
+        the requests of the grantees (R5.6).
+
         Without `catalogue`, the catalogue stays as it is, and `rebuild` must follow. So users'
         changes can be published while the catalogue is damaged.
         """
@@ -350,7 +374,8 @@ class Transaction:
 
         It continues what this database signed last, even if the same log has other branches (R4.5).
         """
-        now_ms = signing_ms(self.connection, now_ms)
+        now_ms = signing_ms(self.connection, now_ms)  # the earlier of the host's and the database's
+        # The ends of changesets in `past`, without void ones whose stamps lie in the future.
         seen = dependable(self.connection, self.branches, past, now_ms)
         own_branch = self.branches.own_branch(author)
         tip, end = EMPTY, None
@@ -392,8 +417,8 @@ class Transaction:
 
     def _choose_deps(self, end: Optional[LogPosition], seen: Sequence[ChangesetEnd]) -> list[Dep]:
         """Returns the maximal ones of `seen` that the log up to `end` had not seen (R4.1). If a
-        header has no room for all of them, the next segment names the rest."""
-        before = self.branches.closure([end] if end is not None else [])
+        header has no room for all of them, the next changeset names the rest."""
+        before = self.branches.closure([end] if end is not None else [])  # `end` with its past
         unseen = [head for head in seen if not has_seen(before, head.position)]
         # A head need not be named if another one has seen it.
         pasts = {head: self.branches.closure([head.position]) for head in unseen}

@@ -1,9 +1,13 @@
 """States what leaves a Rucio, from its rows and the acts of its users alone (R6.5, R7.2, R7.10,
 R7.20, R9.4). It imports nothing of nsync.
 
-Rows and the shared namespace are both sets of facts. A `Model` hears of each act, and of each run
-of the node. After a run, `shared` is exactly what a peer must have. A node sees no state between
-two runs, so what users have done and undone meanwhile does not count.
+Rows and the shared namespace are both sets of facts. A test tells a `Model` of each *act*, which is
+one thing that a user or operator does, and of each *run*, which here means that the node works
+until it is idle. After a run, `shared` is exactly what a peer must have. A node sees no state
+between two runs, so what users have done and undone meanwhile does not count.
+
+A curator of atlas makes the dataset d PUBLIC, so d and its file f enter. The curator suspends d:
+both stay shared, but readers get neither. The curator reopens d and detaches f: now f leaves.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ class Fact(NamedTuple):
     LINK      a child or archive member
     REPLICA   the RSE
     STATE                                 the open-data state
-    OPEN
+    OPEN                                  (none: the collection is not closed)
     VALUE     the field                   its text
     """
 
@@ -70,7 +74,8 @@ def below(roots: Set[str], facts: Facts, within: Names) -> Names:
 
 
 def as_shared(rows: Facts) -> Facts:
-    """Returns rows as a peer would have them: no draft, and no open record."""
+    """Returns rows as a peer would have them: a draft has no state, DOI or document there, and a
+    record is always closed."""
     open_data = records(rows)
     hidden = {Fact(OPEN, name) for name in open_data}
     for fact in rows:
@@ -91,33 +96,41 @@ class Model(NamedTuple):
     to_erased: Facts = frozenset()
     """The shared links whose child was erased, until a run, or a close after it was made again."""
     withdrawn: Names = frozenset()
+    """The DIDs that the operator has withdrawn. The test sets this field, and the next."""
     in_shared_scope: Names = frozenset()
     ever_shared: Names = frozenset()
     files_max: Optional[int] = None
-    """The publish limit."""
+    """The option `publish_max`."""
 
     # ---- acts
 
     def after_act(self, before: Facts, after: Facts, instance: str = "") -> Model:
         """Notes how a user with permission has changed the rows of an instance."""
         added = after - before
+        # A fact without its value names a row, so a new value replaces the old one.
         replaced = {fact._replace(value="") for fact in before ^ after}
         rows = added | {fact for fact in self.rows if fact._replace(value="") not in replaced}
 
+        # A link that is made in a reopened record waits until the same instance closes it.
         reopened = records(after) & names(after, OPEN)
         closed = names(before, OPEN) - names(after, OPEN)
         waiting = {(instance, link) for link in links(added) if link.name in reopened}
         for maker, link in self.after_reopening:
             if link in rows and not (maker == instance and link.name in closed):
                 waiting.add((maker, link))
+        # The name of an erased child may return for a private DID. Its old link is then new.
         erased = names(before) - names(after)
         to_erased = self.to_erased | {link for link in links(self.shared) if link.key in erased}
         to_erased -= {link for link in to_erased if link.name in closed and link.key in names(after)}
         return self._replace(rows=rows, after_reopening=frozenset(waiting), to_erased=to_erased)
 
     def after_restore(self, backup: Model, shared_since: Facts) -> Model:
-        """What is shared comes back (R4.5). A row of the backup that has left the namespace since
-        is left over (R5.7)."""
+        """Notes that the database was restored. `shared_since` is all that was shared at some time
+        since the backup.
+
+        What is shared comes back from the peers (R4.5). A row of the backup that has left the
+        namespace since is left over (R5.7).
+        """
         known = {fact._replace(value="") for fact in shared_since}
         private = {fact for fact in backup.rows if fact._replace(value="") not in known}
         return self._replace(
@@ -125,7 +138,8 @@ class Model(NamedTuple):
         )
 
     def after_run(self) -> Model:
-        """Each row between shared DIDs is shared, except a late link."""
+        """Notes a run of the node. It decides which DIDs are shared. Then each row that names only
+        these is shared, except a late link."""
         entering = self._entering(self._candidates() - self.too_large())
         dids = entering | self._staying(entering)
         shared = about(as_shared(self.rows - self.late()), dids)
@@ -134,7 +148,8 @@ class Model(NamedTuple):
     # ---- what must be shared
 
     def late(self) -> Facts:
-        """Returns the links that wait for a close: the new ones, and those to new DIDs (R6.5)."""
+        """Returns the links that wait for a close: those made in a reopened record (R6.5). One that
+        is shared already does not wait, unless its child was erased and made again."""
         return frozenset(link for _, link in self.after_reopening) - (self.shared - self.to_erased)
 
     def too_large(self) -> Names:
@@ -160,6 +175,8 @@ class Model(NamedTuple):
         detached = {link.key for link in links(self.shared) - rows}
         made_anew = records(self.shared) - records(rows)  # only an erasure ends an open-data state
         gone = names(self.shared) - remaining
+        # All below a DID that has gone, or has lost a parent or its state, needs a reason again: a
+        # state of its own, or a parent that stays or enters.
         in_question = below(gone | detached | made_anew, self.shared, names(self.shared))
         by_themselves = (remaining - in_question) | records(rows)
         return below(by_themselves | entering, rows, remaining | entering)
@@ -167,11 +184,13 @@ class Model(NamedTuple):
     # ---- what follows from it
 
     def may_be_asserted(self, earlier: Model) -> Facts:
-        """Returns what the run since `earlier` may put into the log. It may repeat itself."""
+        """Returns what the run since `earlier` may put into the log. It may state again what was
+        shared before."""
         return self.shared | earlier.shared
 
     def may_be_retracted(self, fact: Fact) -> bool:
-        """A retraction names DIDs too, so it must not be about private ones."""
+        """Tells whether the log may retract `fact`, which comes without its value. A retraction
+        names DIDs too, so it must not be about private ones."""
         return fact.dids <= self.ever_shared and fact not in {shared._replace(value="") for shared in self.shared}
 
     def withheld(self) -> Facts:

@@ -5,6 +5,16 @@ fact that these can change. Scopes, DIDs and RSEs come first. Their attachments,
 replicas follow only where one of them appeared, disappeared, was closed, or changed what these
 depend on. With all keys, and a state whose catalogue is empty, it computes everything from the
 beginning. Tests compare the incremental results with that.
+
+cms has attached a file of atlas to a dataset, and atlas retracts the file. Only the key of the file
+has changed, but the attachment and the replicas lose an end, so they are not shown any more (R6.4).
+
+    State             reads the valid statements, and the catalogue as it was before
+    SlotReader        reads the slots of a key (`crdt.readings`) by the charter's permissions
+    CatalogueUpdate   collects the new entries and conflicts. `put(fact, None, ...)` means that the
+                      fact is not shown. `load_...` reads from the state for many facts at once
+
+The rules for DIDs and for attachments are in `dids` and `attachments`. The others are here.
 """
 
 from __future__ import annotations
@@ -63,8 +73,8 @@ UNREAD_FIELDS = {
     7: (),
 }
 """The earlier versions of the rules that differ from this one only by fields that they did
-not read, or read otherwise, with the beginnings of these fields. Only facts with such fields, or
-with conflicts, must be derived again."""
+not read, or read otherwise, with the prefixes of these fields' names. Only facts with such fields,
+or with conflicts, must be derived again."""
 
 CHANGED_KEYS_MAX = 1 << 14
 """How many keys are derived together. A revocation may touch everything that a grantee ever
@@ -77,7 +87,11 @@ _LINKS = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 
 def derive(state: State, reader: SlotReader, changed_keys: Collection[Key]) -> Derived:
     """Returns the entries and conflicts of every fact that statements about `changed_keys`
-    can have changed, except for the links to `Derived.ends`."""
+    can have changed.
+
+    One kind is left to the caller: the links in the datasets and archives, and the replicas at the
+    RSEs, that `Derived.ends` lists. These can be millions, so the caller derives them in parts.
+    """
     return _Derivation(CatalogueUpdate(state, reader)).run(set(changed_keys))
 
 
@@ -89,6 +103,7 @@ def key_batches(changed_keys: Collection[Key]) -> Iterator[Collection[Key]]:
         return
     by_anchor: dict[Any, list[Key]] = {}
     for key in changed_keys:
+        # `anchor_of` is the DID, RSE or scope of a key. A link belongs to its child.
         by_anchor.setdefault(anchor_of(key), []).append(key)
     keys = [key for group in by_anchor.values() for key in group]
     yield from chunked(keys, CHANGED_KEYS_MAX)
@@ -110,6 +125,8 @@ class _Facts:
 
 
 class _Derivation:
+    """Does one call of `derive`."""
+
     def __init__(self, update: CatalogueUpdate) -> None:
         self.update = update
         self.state = update.state
@@ -151,7 +168,7 @@ class _Derivation:
             if isinstance(key, Did) and _is_file(update.did_entry(key)):
                 ends_changed.add(key)  # a statement about its content can concern its replicas
             elif isinstance(key, Attribute) and key.field == fields.MIXED and isinstance(did := key.fact, Did):
-                ends_changed.add(did)
+                ends_changed.add(did)  # it may now show datasets and containers together (R6.1)
         if scopes := self._scopes_with_changed_marks():
             ends_changed.update(self.state.dids_in(scopes))
         return ends_changed
@@ -160,7 +177,11 @@ class _Derivation:
         self, changed_keys: Collection[Key], ends_changed: Collection[LinkEnd]
     ) -> Iterable[Attachment]:
         """Returns the attachments that a close or reopen can concern, except in collections of
-        `ends_changed`, whose attachments are all derived again."""
+        `ends_changed`, whose attachments are all derived again.
+
+        cms attaches a file while atlas closes the dataset. The close has not seen the attachment,
+        and so hides it (R6.2). Such an attachment is signed, unlike a late link of the bridge.
+        """
         changed = {key.fact for key in changed_keys if isinstance(key, Attribute) and key.field in CLOSING_FIELDS}
         dids = [
             did
@@ -170,11 +191,13 @@ class _Derivation:
         closed = closed_collections(self.update, dids)
         if not dids:
             return ()
+        # For each closed collection, its home's closes and reopenings; None for an open one.
         home_statements = {did: closed[did].home_statements if did in closed else None for did in dids}
         return self.state.late_attachments(home_statements)
 
     def _scopes_with_changed_marks(self) -> list[str]:
-        """Returns the scopes whose marks as not attachable have changed."""
+        """Returns the scopes whose marks have changed. A mark is here the home's statement that
+        the DIDs of the scope are not attachable (R5.5)."""
         return [
             fact.scope
             for fact, entry in self.update.entries.items()
@@ -183,7 +206,7 @@ class _Derivation:
 
     def _links_of(self, dids: Collection[Did]) -> set[Link]:
         """Returns the replicas of `dids`, and their links to the DIDs that contain them."""
-        self.update.load_statements(dids)
+        self.update.load_statements(dids)  # those of a DID include all links whose child it is
         return {key for did in dids for key in self.update.statements[did].slots if key[0] in _LINKS}  # type: ignore[misc]
 
     # ---- scopes and RSEs
@@ -261,13 +284,15 @@ class _Derivation:
             if path is None or entry is None or entry.identity.type != fields.FILE or update.entry(rse) is None:
                 update.put(replica, None, [])
                 continue
+            # A claim here is an Assert of the file, with its size and checksums. `claims_now` has
+            # the last statement of each instance, and `about.claims` its first claim.
             claims_now = about.slots.get(did, ())
             conflicts = identity.replica_conflicts(reader, replica, path, entry.identity, claims_now, about.claims)
             state_key = Attribute(replica, fields.STATE)
             state, state_conflicts = reader.attribute(state_key, about.slots.get(state_key, ()))
             if conflicts:
                 update.put(replica, None, conflicts)
-            elif state is None:
+            elif state is None:  # a replica without this field is AVAILABLE
                 update.put(replica, ReplicaEntry(path.value), state_conflicts)
             else:
                 update.put(replica, ReplicaEntry(path.value, state.value), state_conflicts)

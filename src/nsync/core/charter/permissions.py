@@ -7,6 +7,12 @@ grant is in the statement's past, and the statement is in the past of every revo
 A grantee's statement that removes or publishes also waits until the home acknowledges it. A
 grantee's close only asks the home to close the collection itself.
 
+atlas grants cms the verb `meta`, and cms sets two titles. atlas receives the first, and then
+revokes the grant. The first title stays valid and the second is void, at every member.
+
+`Rulings.ruling` judges a signed statement. `may` and `may_say` tell beforehand what an instance may
+do, and `position` tells which of two competing statements was first.
+
 Statements belong to instances, not to keys. Whatever an instance signed is its own, with any key
 and on any branch of its log (R4.5).
 
@@ -82,8 +88,9 @@ class LogView(Past, Protocol):
 
 
 Position = tuple[Stamp, bool]
-"""When a home makes a statement (False), or first sees it (True). Stamps say when, since
-positions in a log with branches have no order (R3.6)."""
+"""When a home makes a statement (False), or first sees it (True). This is a time, and no position
+in a log, since those on different branches have no order (R3.6). With equal stamps, the home's own
+statement comes first."""
 
 NEVER: Position = (Stamp(1 << 62, 0), True)
 """The position of statements that the home has not acknowledged: after all others."""
@@ -97,14 +104,15 @@ class Rulings:
         self.charter = charter
         self.past = logs
         self._writers: dict[tuple[str, str], bool] = {}
+        """The answers of `_can_write_in`, by instance and scope."""
 
     # ---- one statement
 
     def ruling(self, key: Key, slot: Slot) -> Ruling:
         """Decides whether the statement is valid.
 
-        Pass only statements of valid keys, and those that lead to a last valid position of a
-        revoked key. The others are void anyway.
+        It does not check whether the author's signing key is revoked. If it is, pass only the
+        statements up to its last valid position. The others are void anyway.
         """
         instance = self.charter.by_author(slot.dot.author)
         if instance is None:
@@ -120,6 +128,7 @@ class Rulings:
             return Ruling(VOID, f"no member owns the scope {scope}")
         if home.name == instance.organisation:
             return _by_home(home.name, scope)
+        # `verbs_for` gives the verbs of which one is enough; none if only the home may state this.
         granted = self._granted(key, slot, scope, home, verbs_for(key, slot.retract, slot.value))
         if not granted.effective:
             return granted
@@ -129,6 +138,8 @@ class Rulings:
             return Ruling(
                 WAITING, f"it removes, closes or publishes, so it takes effect once {home.name} acknowledges it"
             )
+        # What a closed collection shows depends on the links that the close had seen, and only the
+        # home decides that (R6.2). Its node signs a close of its own when it sees this one.
         if closes(key, slot.value):
             return Ruling(VOID, f"it only asks {home.name} to close the collection itself")
         return granted
@@ -158,8 +169,8 @@ class Rulings:
         home: Organisation,
         now_ms: Optional[int] = None,
     ) -> Ruling:
-        """Decides the same by the grants of `home` alone. So it holds also for the users of
-        `instance`, who work at `home` and are not its own (R9.2)."""
+        """Decides the same by the grants of `home` alone. So it also decides about guests: users
+        of `instance` who work at the Rucio of `home` (R9.2)."""
         refused = f"{home.name} has not granted {instance.name} the verb {verb} there"
         for given in self.past.grants_of(home, scope):
             if _covers(given.grant, instance, scope, name, (verb,)):
@@ -207,7 +218,7 @@ class Rulings:
 
     def may_count(self, author: bytes, key: Key) -> bool:
         """Tells whether any statement of `author` about `key` can be valid: its organisation is the
-        home, or its instance has had a grant."""
+        home, or its instance has had a grant. If not, the store need not search its log."""
         instance, owner, scope = self.charter.by_author(author), owner_of(key), scope_of(key)
         if instance is None or owner not in (None, instance.name):
             return False
@@ -241,14 +252,17 @@ class Rulings:
     # ---- order
 
     def position(self, key: Key, slot: Slot) -> tuple[object, ...]:
-        """Returns when the home made a claim, or first saw it. The claim with the least position is
-        the first one (R3.6)."""
+        """Returns a sort key for a statement: when the home made it, or first saw it (R3.6).
+
+        Two grantees of atlas register the same file name with different checksums. The statement
+        that atlas saw first has the least position, and gives the file its identity.
+        """
         scope = scope_of(key)
         return (*self._acknowledged(self.charter.home(scope) if scope is not None else None, slot), slot.order)
 
     def doi_position(self, doi: str, slot: Slot) -> Position:
-        """Returns when the organisation that decides about `doi` made the statement, or first saw
-        it."""
+        """Returns when the organisation that owns the prefix of `doi` made the statement, or first
+        saw it (R6.6)."""
         return self._acknowledged(self.charter.doi_home(doi), slot)
 
     # ---- leaves
@@ -295,11 +309,16 @@ class Rulings:
 def owner_of(key: Key) -> Optional[str]:
     """Returns the only instance that can make statements about `key`, if it is about an RSE or
     replica (R3.1); else None."""
+    # A key is a tuple: (REPLICA, scope, name, instance, rse) or (RSE, instance, rse). The key of a
+    # field is (ATTRIBUTE, field, *key of its fact).
     tag = key[2] if key[0] == ATTRIBUTE else key[0]
     return key[-2] if tag in (RSE, REPLICA) else None  # both end with the instance and its RSE
 
 
 def _covers(grant: Grant, instance: Instance, scope: str, name: Optional[str], verbs: Sequence[str]) -> bool:
+    """Tells whether `grant` gives `instance` one of `verbs` on the DID `name`. For a link, that is
+    the name of the parent (`name_for_prefix`). None stands for the scope itself, which only a grant
+    without a prefix covers."""
     return (
         grant.to == instance.name
         and grant.scope == scope

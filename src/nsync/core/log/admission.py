@@ -37,6 +37,8 @@ def check_segment(segment: Segment, charter: Charter, verify: Verify) -> None:
     if instance is None or key is None:
         raise RejectedSegment(f"{segment}: no manifest that is known here names its author")
     check_signature(segment, key.key, verify)
+    # Only the form of an op is checked. Whether its author may make it is decided when it is
+    # applied (`permissions`), and a void statement stays in the log (R5.4).
     for seq, op in numbered(segment.ops, header.first, header.n):
         try:
             checked_op(op)
@@ -45,8 +47,12 @@ def check_segment(segment: Segment, charter: Charter, verify: Verify) -> None:
 
 
 def admit(segment: Segment, tip: Tip) -> Tip:
-    """Returns the tip after `segment`, which must continue `tip`, the end of its author's log here.
-    Raises RejectedSegment (R4.3)."""
+    """Returns the tip after `segment`, which must continue `tip`, the last stored segment of a
+    branch. Raises RejectedSegment (R4.3).
+
+    The caller chooses `tip`. For a segment that begins a new branch, it passes the earlier segment
+    at which the log forks (R4.5).
+    """
     header = segment.header
     if header.first <= tip.seq:
         raise RejectedSegment(f"{segment}: the log here has another segment at {header.first}")
@@ -63,6 +69,9 @@ def admit(segment: Segment, tip: Tip) -> Tip:
 
 def check_deps(header: Header, stamps: Mapping[Dep, Optional[Stamp]], seen: Callable[[Dep], bool]) -> None:
     """Raises RejectedSegment unless each dep is new to the author and older than the segment.
+
+    No honest author breaks this: it names only what it has newly seen, and its stamp is greater
+    than all that it has seen (R3.7).
 
     `stamps` has for each dep the stamp of the segment that it names, which must end a changeset;
     None if the log here has another segment there. `seen` tells whether the segment that this one

@@ -7,8 +7,10 @@ not matter, and a change that is undone before the drain has no effect.
 
 Rows are captured if they may be shared: those in shared scopes, and those of DIDs that the
 catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. So are all
-RSEs. An update is captured only if it changes a listed column, or whether a replica is protected.
-In the end the drain decides what is shared.
+RSEs. An update is captured only if it changes a listed column, or whether Rucio's reaper may
+delete a replica (R7.16). In the end the drain decides what is shared.
+
+The module also defines the rows of the outbox, and names facts by such rows (`outbox_row`).
 """
 
 from __future__ import annotations
@@ -39,7 +41,10 @@ CLOSURE, RANGE, CORRECTED = "closure", "range", "corrected"
   scope        scope
   closure      scope, name: a DID with all that is in it
   range        scope, two names: all DIDs after the first name, up to the second one
-  corrected    scope and name of a file, scope and name of its record (`corrections`)
+  corrected    scope and name of a file that an import has corrected, and those of its record
+
+No trigger writes the last three kinds. They come from audits, from commands such as a withdrawal,
+and from imports. The ids of RSEs have no dashes.
 
 A change of a DID's metadata or open data is captured as the DID. After a change of an RSE,
 `shared_rses` finds out which RSEs are shared.
@@ -67,7 +72,8 @@ class CapturedTable(NamedTuple):
 
     @property
     def has_private_dids(self) -> bool:
-        """Whether the table grows with private data, so that it must be read by `ScopeRows`."""
+        """Whether the table grows with private data, so that it must not be scanned. `ScopeRows`
+        reads only its shared rows (R7.14)."""
         return self.shared in (_SHARED, _MIRRORED)
 
     def insert_names(self, where: str, rows: str = "") -> str:
@@ -99,7 +105,11 @@ OutboxRow = tuple[Optional[str], ...]
 
 def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[OutboxRow]:
     """Returns the row of the outbox that names `fact`; None if another instance owns the row of the
-    fact. `rses`: ids by name, without dashes."""
+    fact. `rses`: ids by name, without dashes.
+
+    `[nsync] scope_map` can give a foreign scope another name in this Rucio (R7.6). Of such a scope
+    only replicas are published, so only their scope is translated (`swapped`).
+    """
     if isinstance(fact, Scope):
         return (SCOPE, fact.scope, None, None, None)
     if isinstance(fact, Did):
@@ -109,7 +119,7 @@ def outbox_row(fact: Fact, instance: str, rses: Mapping[str, str]) -> Optional[O
     rse = fact.rse if isinstance(fact, Replica) else fact
     if rse.instance != instance:
         return None
-    rse_id = rses.get(rse.rse, FORMER + rse.rse)
+    rse_id = rses.get(rse.rse, FORMER + rse.rse)  # if no RSE has the name any more, there is no id
     if isinstance(fact, Replica):
         return (REPLICA, swapped(fact.did.scope), fact.did.name, rse_id, None)
     return (RSE, rse_id, None, None, None)
@@ -148,9 +158,12 @@ _SHOWN_AS_MAPPED = has_row(
     " AND e.name = {row}.name AND e.type IS NOT NULL",
 )
 _MIRRORED = f"({_IN_SHARED_SCOPE} OR {_SHOWN} OR {_SHOWN_AS_MAPPED})"
-"""The condition for replicas, which are shared also where their scope has another name."""
+"""The condition for replicas, which are shared also where their scope has another name: cms may
+mirror files of atlas in a scope that it has mapped to a local name."""
 _ALL = "1 = 1"
 
+# The table for record ids and the columns in `later_columns.HERE` exist only in some releases of
+# Rucio. `CAPTURED` lists what this one has.
 _TABLES = (
     CapturedTable("scopes", SCOPE, ("scope",), (), _IN_SHARED_SCOPE),
     CapturedTable("dids", DID, _DID, (*_IDENTITY, *_FLAGS, *fields.METADATA, *later_columns.HERE), _SHARED),

@@ -7,6 +7,9 @@ in one transaction (R7.3).
 cms was offline while atlas changed the title of a dataset 100 times. `apply_together` merges the
 100 changesets, and writes only the last title. If anything of a net result does not fit, all is
 undone. `apply_one` then applies the changesets singly, so that only the right one is parked.
+
+A changeset *fails* if it can be neither written nor parked. It is rolled back and tried again, and
+its log waits. The `Applier` counts such failures in memory, and stores them for `nsync status`.
 """
 
 from __future__ import annotations
@@ -69,6 +72,8 @@ class Applier:
         It takes further changesets as long as `has_time` returns True. It returns the applied
         changesets, or an empty list if the caller must use `apply_one` for the next one.
         """
+        # Only `apply_one` retries a failed changeset and clears its count. Beside an unknown schema
+        # (`only_suspends`) changes are parked, which a net result cannot be.
         if self._to_apply_singly or self._failures or tx.only_suspends or not tx.has_several_waiting():
             return []
         merged: list[Applied] = []
@@ -77,6 +82,8 @@ class Applier:
                 tx.session.connection()  # only this sends the SAVEPOINT
                 self._merge_and_write(tx, now_ms, has_time, merged)
         except Exception as error:
+            # If the database is unavailable, the transaction cannot go on. After any other error,
+            # also a lock on a row, only the savepoint is rolled back.
             if failures.is_passing(error) and not failures.is_in_use(error):
                 self._to_apply_singly = 1  # only `apply_one` counts and reports a failure
                 raise
@@ -106,7 +113,7 @@ class Applier:
                 if applied is None:
                     break
                 merged.append(applied)
-                net.take()
+                net.take()  # now, since the next changeset clears `Catalogue.changes`
                 if len(net) >= NET_FACTS_MAX or not has_time():
                     break
         if not merged:
@@ -117,8 +124,10 @@ class Applier:
             raise NoNetResult("this Rucio has a row with the name of an entry that has come and gone")
         self._writer.write_net(tx, Batch.of(tx, merged[-1]), now_ms)
         for span in _span_of_each_branch(merged):
+            # Some statements change no row and still matter, such as a holder's retraction of a
+            # replica that the home has yet to acknowledge.
             unseen_changes.follow_up(tx, span)
-            retries.forget(tx.connection, span.author)
+            retries.forget(tx.connection, span.author)  # deletes what `report_failures` has stored
         failpoint("apply-rows-written")
 
     def apply_one(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
@@ -166,6 +175,7 @@ class Applier:
         # A changeset that has failed before comes first, because the bridge repeats a transaction
         # only for its first changeset.
         if failed := self._failures.keys() - skipped:
+            # `apply_next` takes the authors to skip: here all but the failed ones.
             authors = {branch.author for branch in tx.branches.by_id.values()}
             applied = tx.apply_next(now_ms, authors - failed)
         if applied is None:

@@ -10,6 +10,9 @@ write these facts within a savepoint. If that fails, it takes the first of these
 
 A batch is also parked if others go on using its rows, so that the catalogue never waits long for
 Rucio. Writing the same entries twice changes nothing, so a parked batch can simply be tried again.
+
+Afterwards it marks the sums, verdicts and counts that the batch has made stale, and tells the
+caller which rows the next drain must read. No trigger reports the rows that nsync writes.
 """
 
 from __future__ import annotations
@@ -70,8 +73,10 @@ class Materialise:
           match them
         - `sees_all`: this transaction sees all that is committed, so a row in the way is a reason
           to park
-        - `is_captured`: the changes were just read from the rows here, so no row comes back or goes
-        - `repairs`: what each row is to be. Without it, only the fields that changed are written.
+        - `is_captured`: this is an own changeset, whose changes were just read from the rows here.
+          So no row comes back or goes.
+        - `repairs`: what each row is to be, for `nsync diff --repair`. Without it, only the fields
+          that changed are written.
         - `is_net`: the changes are those of several changesets. Parked facts, leftover rows and
           kept copies must name their own changeset. So `run` raises instead of making any, and the
           caller undoes it.
@@ -99,12 +104,14 @@ class Materialise:
         retried batch are still locked.
         """
         parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
-        # This comes before any write, since it needs the rows of the links that grantees removed.
+        # `nsync status` names what grantees have removed from own records (R5.7). That is noted
+        # before any write, since it needs the rows of the removed links.
         may_have_new_removals = not self.is_repair and batch.kind is not BatchKind.LEFTOVER
         if may_have_new_removals:
             has_removals = grantee_removals.follow_changes(self.tx)
             if has_removals and self.is_net:  # only single changesets tell what was open data then
                 raise DoesNotFit
+        # Runs become single facts, unless all their files can be written in bulk.
         run_rows.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         parking.join_batches(is_retry=self.patience.is_retry)
 
@@ -112,8 +119,11 @@ class Materialise:
 
         parking.finish()
         if not self.is_captured:
+            # While a log lags, its rest may change these DIDs again, so readers get no answer.
             outdated.add_replayed(self.tx)
         self.to_read_again = self._follow_up(parking, last_attempt, to_read_again)
+        # Rucio's own public route must not list data of this site through a collection of another
+        # member. Unless a server filters it, such a state or link waits (ADR 71).
         guarded = route_guard.after_writing(self.tx, last_attempt.made_public, now_ms)
         if guarded:
             stale.mark_facts(self.tx, guarded)
@@ -168,10 +178,14 @@ class Materialise:
 
         The locks come first, so that no user changes a row between the check and the write
         (ADR 34).
+
+        An own changeset that has joined a batch which is parked for a lock is parked with it.
         """
         if self.is_captured and parking.joining.has_joined_locked_batch:
             raise _StaysInUse  # only a retry looks for what the holder of the lock has changed
         has_locks = row_locks.lock_changed(self.tx, self.patience)
+        # Without the locks, a retry leaves all as it is, and needs no check. A new batch is about
+        # to be parked, and the changes of users are published before that (R7.1).
         if has_locks or not self.patience.is_retry:
             LocalChanges(self.tx).require_published()
         if not has_locks:
@@ -182,6 +196,7 @@ class Materialise:
         whose rows the next drain must read."""
         resumed = parking.follow_up.resumed
         drain_has_followed_up = self.is_captured and not attempt.has_changed_rows and not resumed
+        # A drain marks what it has read. `is_as_before` means a retry that has unparked nothing.
         if drain_has_followed_up or parking.is_as_before:
             # No entry of a retry has changed, but a row that stays may have been suspended.
             stale.mark_facts(self.tx, attempt.removal.suspended)
@@ -191,7 +206,10 @@ class Materialise:
         # their rows have changed, though their entries may not have.
         if parking.joining.joined or parking.joining.touched:
             stale.mark_facts(self.tx, resumed)
+        # `unstated` has what users changed of a DID while it was parked. No drain could publish it.
         to_read_again = asked_by_attempts | self._withheld_or_withdrawn() | parking.follow_up.unstated
+        # With a grant, cms makes a dataset of atlas PUBLIC. Its private files at atlas may now
+        # enter, so their links are read.
         if not self.is_captured or resumed:
             to_read_again |= private_content.links_to_read(self.tx, resumed)
         return to_read_again
@@ -250,6 +268,7 @@ class Materialise:
         parked.
         """
         if lock_waits.is_lock_timeout(error) and self._has_waited_enough():
+            # The argument is the SQL condition by which a retry sees that the lock is still there.
             self.patience.give_up(f"EXISTS ({lock_waits.LOCKED_TABLES})")
             raise _StaysInUse
         # A transaction with a snapshot cannot write a row that others have changed since, and may
@@ -270,6 +289,8 @@ class Materialise:
         return True
 
     def _has_waited_enough(self) -> bool:
+        """Tells whether this transaction has waited long for locks, or a recent wait was in
+        vain."""
         return lock_waits.present().has_waited_long or not self.patience.may_wait
 
     def _park_in_use(self, parking: Parking, unpublished: Collection[Fact]) -> None:

@@ -9,19 +9,10 @@ A drain sees what was committed at one moment (`store.sql.transactions.repeatabl
 never publishes half of a transaction of Rucio. However large that is, the rows are read and
 compared a few thousand at a time (`FactSet`, `sizes`).
 
-Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has the entries of the
-catalogue. Other words:
+Besides the ops, a drain updates the list of what is withheld, and notes the losses of public data.
 
-    sheet         many new files, encoded by column (`new_files`)
-    run           the same kind of change to many files, encoded by column (`runs`)
-    link          an attachment, or a file in an archive
-    late link     a link that was added to reopened open data, and waits for the next close
-    hidden link   a link that is signed, but that the catalogue does not show
-    twin          a private row that only has the name of another instance's DID
-    part          one of the changesets in which a large collection leaves or returns
-    emptying      said of a collection whose content is leaving in parts (`leaving_parts`)
-    withheld      not shared although others would expect it; `nsync did withheld` lists it
-    inventory     the home's summary of a PUBLIC collection, against which peers check their rows
+Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has the entries of the
+catalogue.
 """
 
 from __future__ import annotations
@@ -92,13 +83,16 @@ class Drained(NamedTuple):
     """The id of the last row of the outbox that the ops cover."""
     has_ops: bool
     names: DrainedNames
-    """The names of all that the drain has read."""
+    """The names of all that the drain has read, even if nothing differed. The sums, verdicts and
+    counts that depend on these rows become stale."""
     new_twins: Collection[Twin]
     """The twins that have replaced the rows of shared DIDs, and are not parked yet."""
     erased: set[Did]
     """The PUBLIC collections whose rows are gone."""
     roots: FactSet
-    """The outermost DIDs that have entered the namespace with their content."""
+    """The outermost DIDs that have entered the namespace with their content. The publisher has
+    them audited if the next field is set: a trigger may have taken a concurrent change of their
+    content for private."""
     adds_outside_shared_scopes: bool
     """Whether the ops add a DID whose scope is not shared as a whole."""
 
@@ -113,7 +107,13 @@ class Drain:
         limit: Optional[PublishLimit] = None,
         only_takes_back: bool = False,
     ) -> None:
-        """With `only_takes_back`, the drain leaves all that is new to a later audit (R7.24)."""
+        """Prepares a drain.
+
+        - `plan`: what leaves or returns now, if this is a part of a withdrawal or of its undo
+        - `limit`: pauses what has more new files than `publish_max`
+        - `only_takes_back`: the drain only removes, suspends, and warns of replicas. It leaves all
+          that is new to a later audit (R7.24).
+        """
         self._plan, self._only_takes_back = plan, only_takes_back
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
         self._sharing = Sharing(tx, plan, limit, admits=not only_takes_back)
@@ -141,8 +141,9 @@ class Drain:
         if until is None:
             until = ids[-1] if ids else 0
 
-        # The cheap ways come first: later parts, runs and sheets each take what they can. Only the
-        # rest is compared fact by fact.
+        # The cheap ways come first, and each takes what it can. The links of a large erased
+        # collection are set aside for later parts, changes of packed files become runs, and new
+        # files become sheets. Only the rest is compared fact by fact.
         set_aside = SetAside(self.tx, self._sharing.erased_with_much_content(until, outbox_rows=len(ids)))
         runs = RunFinder(self.tx, self._names)
         if not self._only_takes_back:
@@ -212,7 +213,8 @@ class Drain:
         are listed as withheld only if a permission was lacking.
 
         The reaper of cms removes the row of a replica of atlas: that is not listed. A user of cms
-        sets a dataset of atlas to PUBLIC, and cms has no grant: that is listed.
+        sets a dataset of atlas to PUBLIC, and cms has no grant: that is listed. If the grant comes
+        later, the change stays local and listed (`before_grant`, R7.25).
         """
         for some_captured in captured.parts():
             private = set(some_captured) - shared.among(some_captured)
@@ -245,10 +247,14 @@ class Drain:
                 yield list(portion)
 
     def _closing_statements(self, bulk_samples: Sequence[Statement]) -> list[Statement]:
-        """Returns the statements that depend on the changeset as a whole. `bulk_samples` stands for
-        all that the sheets and runs state."""
+        """Returns the statements that depend on the changeset as a whole.
+
+        `bulk_samples` has a statement for each scope, parent and RSE that the sheets and runs name.
+        What must be stated with these is enough for all their files.
+        """
         context = self._context(bulk_samples)
         of_imports = corrections.statements(self.tx, self._corrected)
+        # A link that was signed earlier may still be hidden, until the home accepts it (R6.2).
         showing_links = [] if self._only_takes_back else self._hidden_links.statements()
         inventories = outdated_inventories(self.tx, self._changed_collections)
         return [*context, *showing_links, *inventories, *of_imports, *self._plan.statements]
@@ -260,8 +266,13 @@ class Drain:
         return self._maker.context(statements)
 
     def _in_order(self, file_ops: Iterable[bytes], other_statements: Mapping[Key, Statement]) -> Iterator[bytes]:
-        """Returns all ops in the order of the changeset, with those that its closes need first."""
+        """Returns all ops in the order of the changeset, with those that its closes need first.
+
+        A close accepts every link that it has seen. So atlas retracts its unwanted links before it
+        closes a dataset. A grantee states a reopening first, or its close would not count.
+        """
         needed = accepting.needed_first(self.tx, other_statements)
+        # The retractions in `_without_rows` are among the statements already.
         before_closes = ops_of(statement for statement in needed if statement.key not in self._without_rows)
         return iter(ops_of(other_statements.values(), chain(file_ops, before_closes)))
 
@@ -288,6 +299,8 @@ class Drain:
         statements = decision.statements + self._suspend_emptying(shown, still_in_rucio)
         if self._only_takes_back:
             statements = [statement for statement in statements if takes_back(statement, shown)]
+        # A record returns with the citation that readers had, even if a grantee without `publish`
+        # has changed its row since (R7.10).
         statements = with_citations_as_before(self.tx, statements, rows, shown)
         # Last, so that no other step can state a redacted value.
         statements, redacted = redacted_values.withhold(self.tx, statements, shown)
@@ -396,13 +409,14 @@ class Drain:
         dids = [key for key in retracted if isinstance(key, Did)]
         self._names.add_retracted(dids)
         detached = [key for key in retracted if isinstance(key, Attachment)]
-        if detached:
+        if detached:  # it is a loss if Rucio has taken an expired file out of a closed collection
             losses.note_detached(self.tx, detached)
         for did in dids:
             if did in shown and did not in not_lost:
                 self._note_erased(did, shown[did])
 
     def _note_erased(self, did: Did, entry: Entry) -> None:
+        """Logs the erasure of a PUBLIC DID, and notes a collection for the publisher."""
         if is_public(entry):
             LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
             if is_compared(entry):

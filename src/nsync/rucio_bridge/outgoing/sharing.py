@@ -20,22 +20,19 @@ A link or a replica is shared if its DIDs are, unless it is late. What is not sh
 if it had no row. Only rows let a DID enter. The catalogue says what has entered before, so that a
 small change reads little (R7.15).
 
-    link          an attachment, or a file in an archive; `did_of(link)` is its parent
-    state         the open-data state of a DID; it is *unknown* if this nsync has no name for it
-    record        a DID that has a state of its own
-    own           in a scope of this organisation
-    shown         in the catalogue
-    hidden link   a link that is signed, but not shown, as after a close that has not seen it
-    stated        shown, or signed from the rows of this Rucio (`stated`)
-    late link     a link that was added to a reopened record, and waits for the next close
-    unwanted link    a hidden link of this instance that is late, or whose row has gone
-    parked        received from another instance, but not written, since it does not fit here
-    paused        not shared, since it has more new files than `publish_max` allows
-    twin          a private row that only has the name of another instance's DID
-    root          a DID that enters for a reason of its own, and takes its content along
-    sheet         many new files, encoded by column; such files are *packed* in the catalogue
-    part          one of the changesets in which a large collection leaves or returns
-    emptying      said of a collection whose content is leaving in parts
+Here a scope, state or parent *holds* a DID if it keeps the DID in the namespace. That has nothing
+to do with held replicas. `did_of(link)` is the parent of a link. An *equal file* is a twin with the
+size and checksum of the shared file. The rule reads three things:
+
+    _rows      Rucio's rows. A DRAFT has no state there. A state for which this nsync has no name
+               is *unknown*. `links_of` gives the links to a DID's parents, and also its replicas
+    _stated    the logs: `shown` selects the facts in the catalogue, and `among` also the hidden
+               links that were signed here. `about` gives DIDs with their replicas and their links
+               to parents, and `content` their links to children
+    _plan      what leaves or returns now, if the drain publishes a part of a withdrawal or undo
+
+A `FactSet` can have millions of facts, so it is read in portions (`parts()`). These are not the
+parts of a withdrawal, which `Sharing.parts` keeps.
 """
 
 from __future__ import annotations
@@ -113,7 +110,8 @@ class Sharing:
         self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None, admits: bool = True
     ) -> None:
         self._admits = admits
-        """Whether anything may enter through open data. Not while an option is mistyped (R7.24)."""
+        """Whether anything may enter through open data. Not in a drain that only takes back, as
+        while an option is misread (R7.24)."""
         self._tx, self._catalogue, self._rows = tx, tx.catalogue, tx.rows
         self._plan, self._limit = plan, limit or PublishLimit(tx)
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
@@ -121,6 +119,7 @@ class Sharing:
         self.before_grant = BeforeGrant(tx)
         """The changes that stay local, since users made them before a grant permitted them."""
         self.roots = FactSet()
+        """The DIDs that enter for a reason of their own, and take their content along."""
         self.forbidden: set[Did] = set()
         """The DIDs that users have made PUBLIC without permission."""
         self.recreated: set[Did] = set()
@@ -128,9 +127,12 @@ class Sharing:
         self.new_twins: dict[Did, twins.Twin] = {}
         """The twins that have replaced the rows of shared DIDs, and are not parked yet."""
         self.parts = LeavingParts(tx, plan)
+        """The collections that are emptying, and the content that waits for later parts."""
         self._stated = StatedFacts(tx)
         self._entering = FactSet()
+        """The DIDs that enter through open data in this drain, as far as it has found them."""
         self._leaving = FactSet([*plan.emptied, *map(did_of, plan.leaving_links)])
+        """Likewise the DIDs that leave. `_leaving_among` adds the withdrawn ones."""
 
     def decide(
         self,
@@ -145,7 +147,8 @@ class Sharing:
         """Returns the facts that a drain compares: all that is shared, enters or leaves.
 
         `named`, `whole` and `sheets` are as in `shared`. `changed_in_runs` has the files whose new
-        values the drain publishes in bulk, so that they are not in `named`.
+        values the drain publishes in bulk, so that they are not in `named`. `set_aside` has the
+        large erased collections, whose links leave in later parts.
         """
         # What enters comes first, since a file that moves to a new record must not leave.
         facts = self.shared(named, whole, sheets)
@@ -157,6 +160,9 @@ class Sharing:
     def shared(self, named: FactSet, whole: Collection[Did] = (), sheets: Optional[NewFiles] = None) -> FactSet:
         """Returns the shared facts among `named`, among all that enters with them, and among all
         below the DIDs in `whole`. Adds to `named` the facts that it has looked at.
+
+        `named` begins as the facts that the outbox names, and `whole` has the DIDs that it names
+        with all their content.
 
         Many files at once are handed to `sheets`. The files that it takes are not returned.
         """
@@ -222,6 +228,7 @@ class Sharing:
         second, d is a twin: its values and its links must not be stated as those of the shared d.
         """
         found = self._twins(named_dids(facts))
+        # `found` has the twins that are parked already. A row may also have become one just now.
         other_shown = {did: entry for did, entry in shown.items() if did in rows and did not in found}
         new_twins = twins.find(self._tx, other_shown)
         for did, twin in new_twins.items():
@@ -361,7 +368,7 @@ class Sharing:
 
     def _stated_public(self, dids: set[Did]) -> set[Did]:
         """Returns the `dids` that the catalogue shows as PUBLIC, or that are `returning`."""
-        entries = self._catalogue.outlines(dids)
+        entries = self._catalogue.outlines(dids)  # entries without documents and metadata
         return {did for did in dids if is_public(entries.get(did)) or did in self.returning}
 
     @cached_property
@@ -446,7 +453,7 @@ class Sharing:
     def _entered(self, dids: set[Did]) -> set[Did]:
         """Returns the `dids` that have entered, in this drain or before."""
         in_scopes = {did for did in dids if did.scope in self.scopes}
-        by_scope = in_scopes - self._parked(in_scopes)
+        by_scope = in_scopes - self._parked(in_scopes)  # nothing enters through a parked row
         others = dids - by_scope
         private = others.difference(self._stated.shown(others), self._entering.among(others))
         return dids - private
@@ -549,6 +556,7 @@ class Sharing:
         return FactSet(map(child_of, {*with_rows, *only_stated}))
 
     def _note_recreated(self, records: set[Did], is_audit: bool) -> None:
+        """Notes which of the shown `records` were erased, and made again as other DIDs."""
         for did in self.lacking_their_state(records):
             # An audit cannot tell whether a state that others have signed has ever had a row.
             if not is_audit or self._tx.signed_here([open_data_key(did)]):
@@ -747,6 +755,7 @@ class Sharing:
         return set(facts).intersection(parked.among(self._tx.session, facts))
 
     def _twins(self, dids: set[Did]) -> dict[Did, twins.Twin]:
+        """Returns the known twins among `dids`. The shared DID of each is parked here."""
         return twins.parked_among(self._tx, dids) if self._has_parked else {}
 
     def _is_own(self, did: Did) -> bool:

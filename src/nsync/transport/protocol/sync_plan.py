@@ -1,13 +1,18 @@
-"""Decides what each of two peers lacks. All functions are pure, and need only the heads of both.
+"""Decides what each of two peers lacks. `transport.exchange` sends the requests. The functions
+here are pure, and only `HelloResponder` remembers anything.
 
-If the digests are equal, the heads are equal, and there is nothing to do. Otherwise each author's
-log is compared by itself:
+A hello has a *digest*, which here is a hash of all the caller's heads. If the peer has the same,
+there is nothing to do. Otherwise it answers with its heads, and the caller compares each author's
+log by itself:
 
     one of the peer's heads is unknown here    pull    The peer sends what follows the positions
                                                        known here, on every branch (R4.4).
     all of them are known here, and a head     push    What follows the peer's heads is exactly what
     here is not among them                             it lacks.
     the heads are the same                     nothing
+
+atlas has its own log up to 90 and that of cms up to 10, and cms has them up to 70 and 30. The head
+30 is unknown at atlas, so atlas pulls the log of cms. It knows the head 70, so it pushes 71-90.
 
 A peer can lie about its heads. That costs a pull which brings nothing. What a peer sends is
 verified by the log.
@@ -78,6 +83,7 @@ class HelloResponder:
         self._last_sent[peer] = current
         if hello.digest == current.digest:
             return messages.HelloReply(version, None)
+        # `since` is the digest of the heads here, as the peer remembers them.
         if last_sent is not None and last_sent.digest == hello.since:
             changes = changed_heads(last_sent.heads, heads)
             if changes is not None:
@@ -86,8 +92,9 @@ class HelloResponder:
 
 
 def documents_to_send(mine: Mapping[bytes, str], theirs: Collection[bytes]) -> list[str]:
-    """Returns documents that a peer with the digests `theirs` lacks, as many as fit into one
-    message. `mine` are the documents here, by digest; those without a text are not sent."""
+    """Returns the charters and manifests that a peer with the digests `theirs` lacks, as many as
+    fit into one message. `mine` has those here, by digest. One that was refused here a short time
+    ago has an empty text, and is not sent."""
     texts: list[str] = []
     size = 0
     for lacking in sorted(mine.keys() - set(theirs)):
@@ -109,8 +116,11 @@ def count_missing_ops(mine: Iterable[Head], theirs: Iterable[Head]) -> dict[byte
 
 
 def logs_to_push(mine: Iterable[Head], theirs: Iterable[Head], unknown: Iterable[Head]) -> dict[bytes, list[Place]]:
-    """Returns the authors whose logs the peer lacks in part, and where its copies end. `unknown`
-    are those of the peer's heads that are not stored here; their authors are left out."""
+    """Returns the authors whose logs the peer lacks in part, and where its copies end.
+
+    `unknown` are those of the peer's heads that are not stored here. Their authors are left out,
+    since nothing here tells which segments lie before such a head.
+    """
     there: dict[bytes, list[Place]] = {}
     for head in sorted(theirs, reverse=True):
         there.setdefault(head.author, []).append(Place(head.seq, head.hash))
