@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from typing import Optional
+from unittest.mock import Mock
 
 import pytest
 from rucio.common.types import InternalScope
@@ -12,7 +14,11 @@ from rucio.core.rse import get_rse_id
 from werkzeug.wrappers import Request, Response
 
 from nsync.common.clocks import wall_ms
+from nsync.core.namespace.keys import Did
 from nsync.importing.remote import reading
+from nsync.importing.remote.choice import SourceChoice
+from nsync.importing.remote.connection import SourceRefusal
+from nsync.importing.remote.plan import SourceView
 from nsync.importing.writer.importer import Importer
 from nsync.monitoring.checks.table import CHECKS
 from tests.support import cli
@@ -113,6 +119,20 @@ def test_a_name_that_the_source_allows_no_more_is_read_and_spoils_no_other(site:
     for name in ("d", "old+name", "old name"):
         site.dataset(name, 1)
     assert site.results("--metadata", "all", code=4) == {"d": "created", "old+name": "created", "old name": "refused"}
+
+
+def test_refused_names_do_not_hang_an_import_that_sends_one_request_at_a_time() -> None:
+    erased, forbidden = Did("atlas", "erased"), Did("atlas", "forbidden")
+    calls = Mock(is_gone=lambda did: did == erased)
+    calls.rows.side_effect = SourceRefusal("it answers 403", 403, "AccessDenied", "")
+    asking = ThreadPoolExecutor(1)
+    view = SourceView(calls, asking, SourceChoice(ignores_states=True), {}, 0, {})
+    with ThreadPoolExecutor(1) as planning:
+        try:
+            planning.submit(view.describe, {erased, forbidden}).result(timeout=10)
+        finally:
+            asking.shutdown(cancel_futures=True)  # this ends a deadlock
+    assert (view.denied, view.failed) == ({erased}, {forbidden: "it answers 403"})
 
 
 def test_a_dataset_that_changes_while_it_is_read_is_read_again(site: RemoteSite) -> None:
