@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
 from nsync.cli.output import Terminal
 from nsync.importing.remote import suspensions
 from nsync.importing.writer.importer import Importer
+from nsync.store.sql.transactions import StaleSnapshot
 from tests.support import cli
 from tests.support.bridge.remote import cut
 from tests.support.bridge.source_changes import FREELY, STRICTLY, attach, detach
@@ -117,6 +119,15 @@ def test_a_round_that_cannot_plan_still_hides(site):
     record(site)
     detach(site, "c", "d")
     site.server.fault = site.failing("/rses/")
+    site.run(code=1)
+    assert site.readable() == set()
+
+
+def test_a_round_that_cannot_write_its_dids_still_hides(site, monkeypatch):
+    record(site)
+    detach(site, "d", "d.f0")
+    site.dataset("new", 1)
+    monkeypatch.setattr(Importer, "write", Mock(side_effect=StaleSnapshot("others changed the same rows")))
     site.run(code=1)
     assert site.readable() == set()
 

@@ -31,7 +31,7 @@ from more_itertools import chunked
 from nsync.common.wording import counted
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
-from nsync.errors import ConfigError, some_of
+from nsync.errors import some_of
 from nsync.importing.remote import advice, removals, restores, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes
@@ -130,7 +130,7 @@ class ImportRound:
                 self._await_recovery(listed)
                 self._claim()
                 self._update(listed, storage, began_s)
-            except (SourceError, ConfigError):
+            except Exception:  # also a failure here, such as a locked row, which may come in each round
                 self._hide()
                 raise
             self._hide()
