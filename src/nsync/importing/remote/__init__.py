@@ -13,7 +13,7 @@
     taken_back.py  suspends open data that hold what the source has taken back
     restores.py    notices that the source was restored from a backup
     writing.py     writes, leaves or postpones each DID that was read
-    round_state.py holds all that changes during a round
+    round_state.py holds how far a round has come
     rounds.py      does the steps of one round, in their order
     advice.py      words the warnings about what a round leaves as it is
     report.py      collects what a round has done

@@ -1,4 +1,4 @@
-"""Holds what a round is told, and all that changes while it runs."""
+"""Holds what a round is told, and how far it has come."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ class RoundTerms(NamedTuple):
     pass_ms: int
     reading_s_max: float
     is_followed: bool
+    """Tells whether further rounds follow this one (--follow)."""
     is_rechosen: bool
     may_remove: Callable[[Amount, Amount, bool, Callable[[], None]], bool]
     """Decides from what is here, what would go, and whether only an empty list says so. It calls

@@ -3,17 +3,29 @@
 The steps of a round, and the reason for their order:
 
 1. It follows suspensions, so that no later failure delays them.
-2. It writes the RSEs, and plans (`plan`).
+2. It writes the RSEs, takes up the DIDs that it has here and does not remember, and plans (`plan`).
 3. It reads and writes what is due (`writing`): what is new or has changed, and then what was read
    longest ago, since no listing tells of a lost replica, a new DOI or a changed document. A *pass*
-   is over when all was read once. All that takes something away is postponed.
+   is over when all was read once. A round of a followed source has limited time for this. If that
+   ends first, the round is *cut*, and the next one goes on with the pass. A DID that would lose
+   something is postponed to step 4.
 4. Now it knows how much would go. If that is allowed, it reads the postponed DIDs a second time,
    writes them, and removes what is gone.
-5. It corrects and hides all that still differs (`corrections`, `taken_back`). It does so also after
-   a failure, and before it asks the operator, so that readers do not get what the source has taken
-   back while a removal waits.
+5. It corrects and hides all that still differs (`corrections`, `taken_back`). To hide is to set
+   SUSPENDED here. It does so also after a failure in steps 2 to 4, and before it asks the operator,
+   so that readers do not get what the source has taken back while a removal waits.
 
-All that changes during a round is one `RoundState`.
+An `ImportRound` is made from the database for one round, and is discarded with all that it holds,
+also after an error. These parts of it change:
+
+    _state         how far the round has come (`RoundState`); its rows are stored at once
+    _report        what the operator is told
+    _times         when the source's rows were changed, which shows a restore of the source
+                   (`restores`); `_store_times` stores them
+    _suspensions   what the source lists as SUSPENDED. A second thread renews that during the round
+    _corrections   which DIDs were corrected already, and the plan once there is one
+    _hiding        how many of its requests in a row have failed
+    _scopes        the names that the source's scopes have got here
 """
 
 from __future__ import annotations
@@ -128,14 +140,19 @@ class ImportRound:
                 self._refuse_restored()
                 storage = self._write_storage()
                 self._await_recovery(listed)
-                self._claim()
+                # After the recovery, which brings these DIDs back, and before the plan, which asks
+                # the source about all that is `here`.
+                self._take_up_unknown()
                 self._update(listed, storage, began_s)
             except Exception:  # also a failure here, such as a locked row, which may come in each round
                 self._hide()
                 raise
             self._hide()
+            # This run has resumed a stopped one, and has skipped what that had read. Without
+            # --follow, no next pass comes to find what the source has corrected there since.
             if not self._terms.is_followed and self._report.read_before and not self._only_suspends:
                 self._correct_read_before()
+        # A dry run claims nothing, and the rest of a cut pass may still import these DIDs.
         if not (self._importer.dry_run or self._report.is_cut):
             self._report.warnings += advice.on_unclaimed(self._importer, self._scopes)
         # A DID that was suspended without being read is due in the next round.
@@ -248,7 +265,7 @@ class ImportRound:
         if has_waited:
             self._suspensions.follow(self._calls, listed)
 
-    def _claim(self) -> None:
+    def _take_up_unknown(self) -> None:
         """Takes up the DIDs that no round has read: suspended files, and what a restored sidecar
         has got back. The source may have erased these since, and would then never name them."""
         here, recovered = self._state.here, self._importer.recovered(self._scopes.is_selected_here)
@@ -262,6 +279,10 @@ class ImportRound:
             rows.append(SourceDid(did, min(existing or names, default=did).scope, types[did], state))
         self._state.store(rows)
         here.update(types)
+        # A restored sidecar has also got attachments back that the import does not remember, even
+        # in known collections. `claim` notes them as this source's, so that the import can remove
+        # them. It reads all attachments of these DIDs, so the known ones have their turn once in a
+        # pass.
         begins_pass = self._terms.pass_ms == self._terms.now_ms
         for dids in chunks(here if begins_pass else recovered):
             self._importer.claim(dids)
@@ -276,7 +297,7 @@ class ImportRound:
         view = SourceView(self._calls, self._asking, terms.choice, imported, terms.pass_ms, listed)
         plan = make_plan(view, self._scopes, self._importer.given_states, storage.names, attached_files, terms.now_ms)
 
-        self._suspensions.follow_parents(plan.lowered)
+        self._suspensions.follow_parents(plan.in_suspended)
         self._corrections.plan = plan
         stays = {did: f"{plan.skipped[did]}; it stays here as it was" for did in plan.unchanged}
         # These were looked at, so the source is not stale. With a problem, each round asks again.
@@ -344,7 +365,7 @@ class ImportRound:
             report.warnings += advice.on_file_metadata(self._calls, sample)
         self._report_empty_scopes({did.scope for did in (*plan.selected, *plan.failed)})
         self._warn_of_unused_names(storage)
-        suspended = [planned for did, planned in plan.selected.items() if plan.kept.get(did) == SUSPENDED]
+        suspended = [planned for did, planned in plan.selected.items() if plan.states_here.get(did) == SUSPENDED]
         staying = [self._state.local(planned.did) for planned in suspended if planned.default_state != PUBLIC]
         report.warnings += advice.on_suspended(self._importer, staying)
 
@@ -404,21 +425,27 @@ class ImportRound:
     # ---- hiding
 
     def _hide(self) -> None:
-        """Asks about all that still differs from the source. What a cut round has not reached comes
-        first in the next one."""
-        state, doubtful = self._state, []
-        for did in sorted(state.here - state.equal):
+        """Asks the source about each DID that may still differ from it, and hides or shows by the
+        answers. What a cut round has not reached comes first in the next one.
+
+        For example, the source has detached a file from atlas:d, and that removal waits for the
+        operator. So d is asked about, and the PUBLIC container above it is hidden.
+        """
+        state, differing = self._state, []
+        for did in sorted(state.here - state.equal):  # what this round has written is as the source has it
             row = state.rows[did]
             planned = state.plan.selected.get(row.at_source)
             is_left_behind = bool(row.problem) or did in state.plan.going or did in state.postponed
             was_reached = row.did_type == CONTAINER or not self._report.is_cut
             if planned is None or is_left_behind or (was_reached and has_changed(row, planned)):
-                doubtful.append(row)
-        # Nothing is shown again unless all in it is known to be as the source has it.
+                differing.append(row)
+        # Nothing is shown again unless all in it is known to be as the source has it. So it also
+        # asks about the *unproven* collections in hidden DIDs: those that this round has not
+        # written, and whose listings do not rule out that they have lost content.
         hidden = [state.rows[did].at_source for did in self._importer.hidden() & state.here]
-        causes = self._causes({*doubtful, *state.unproven_below(hidden)})
+        causes = self._causes({*differing, *state.unproven_below(hidden)})
         with self._suspensions.lock:
-            items = {did: state.rows[did] for did in state.here - self._suspensions.lowered}
+            items = {did: state.rows[did] for did in state.here - self._suspensions.in_suspended}
             self._hiding.write(causes, items, self._report, may_show=not self._only_suspends)
 
     def _causes(self, rows: Collection[SourceDid]) -> dict[Did, Cause]:

@@ -47,7 +47,7 @@ class Suspensions:
         self._listed: dict[Did, Did] = {}
         """The DIDs that the source lists as SUSPENDED, by each name that they can have here."""
         self.written: set[Did] = set()
-        self.lowered: Set[Did] = frozenset()
+        self.in_suspended: Set[Did] = frozenset()
         """The items that lie in SUSPENDED data, so that nothing may show them again."""
         self.lock = threading.RLock()
         """Held while states are written, so that no older reading undoes a suspension."""
@@ -66,7 +66,7 @@ class Suspensions:
 
     def follow_parents(self, dids: Set[Did]) -> None:
         """Suspends the PUBLIC ones among these items, which lie in SUSPENDED data."""
-        self.lowered = dids
+        self.in_suspended = dids
         with self.lock:
             for outcome in self._importer.suspend(sorted(dids)):
                 if outcome.result == CHANGED:
