@@ -287,6 +287,8 @@ class Exchange:
         missing = await self._log.unknown([head for head in heads if head.author in pull.authors])
         if not missing:
             return True
+        # The locator of a log lists some of its positions here, the newest first. The peer sends
+        # what follows those that it knows, so the two need not be on the same branch.
         for have in sync_plan.split_pull(await self._log.locators({head.author for head in missing})):
             if not pull.is_stopped:
                 pull.waited_ms = 0
@@ -390,7 +392,7 @@ class Exchange:
         receipt = await self._client.push([segment.frame for segment in batch])
         self.outcome.pushed += receipt.stored
         if receipt.invalid:
-            reason = receipt.invalid[0].text
+            reason = receipt.invalid[0].text  # `messages.decode_receipt` has made it printable
             self.outcome.refusal = f"{self._client.name} refuses a segment that is stored here: {reason}"
             self.outcome.fail(RejectedSegment(self.outcome.refusal))
         if not receipt.stored and not receipt.refusals:

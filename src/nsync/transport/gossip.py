@@ -127,7 +127,7 @@ class Gossip:
         """Wakes the pulls that wait for room."""
         self.all_met = asyncio.Event()
         """Is set when every peer was polled once since `run` or `meet_again`, with or without an
-        answer."""
+        answer. Without peers it is never set, so wait for it only if `status` lists any."""
         self._unmet = set(self._links)
         """The peers that `all_met` still waits for. `meet_again` replaces the set."""
         self.failed_s = -math.inf
@@ -173,6 +173,8 @@ class Gossip:
         """Notifies the peers that this instance has published new segments."""
         for link in self._links.values():
             link.due.has_published = True
+            # While all members write, to compare the heads after each changeset costs as much as to
+            # apply it. The rounds of the relay, or anti-entropy, then compare them often enough.
             if not self._relay.others_write_steadily():
                 link.due.is_whole = True
             link.woken.set()

@@ -113,7 +113,8 @@ class LastHello:
     compared: Optional[PeerStatusReport] = None
     """The status report of the peer."""
     vouches: bool = True
-    """Whether its heads tell what is missing here (PeerRecord.vouches)."""
+    """Whether its heads tell what is missing here (R7.30). They do not if the peer says that it may
+    be restored itself, or from `Gossip.meet_again` until its next answer."""
     later_version: Optional[str] = None
     """The release that the peer has named in a request since then. It counts while the peer does
     not answer, as a member without incoming connections never does."""
@@ -179,6 +180,8 @@ class Meter:
             unreached=self.unreached,
             version=version,
             compared=self.hello.compared,
+            # Only of a failing peer: that it calls shows that it runs. To store the time for the
+            # others would take a write for nearly each record.
             called_ms=wall(self.called_ms) if state.failures else None,
             vouches=self.hello.vouches,
         )
@@ -186,7 +189,12 @@ class Meter:
     def restore(self, record: PeerRecord, now_ms: int, wall_ms: int) -> PeerState:
         """Takes over the record of an earlier process, and returns the state in it. The peer's
         clock is measured again. A record does not say whether the peer was silent, so a call of the
-        peer does not end the restored pause."""
+        peer does not end the restored pause.
+
+        `vouches` is not stored, and begins as True. These old heads still end no suspicion of a
+        restore: a new process that finds one calls `Gossip.meet_again` before it acts on it
+        (`node.restores`).
+        """
 
         def steady(then_ms: Optional[int]) -> Optional[int]:
             # A stored time that lies in the future counts as now.

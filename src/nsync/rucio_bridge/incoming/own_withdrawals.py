@@ -56,6 +56,8 @@ def _withdraw_here(tx: RucioTransaction, learnt: Mapping[Did, StatedWithdrawal])
     # it from readers, and the retry of its parked batch suspends it (`attempt`).
     rows = SharedRows(tx).read_states(list(learnt))
     opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
+    # If such a row is a leftover, its reason advises the operator to publish it again. From now on
+    # it names the withdrawal instead.
     if learnt and parked.has_any(tx.session):
         leftovers.reword_own(tx, learnt)
 

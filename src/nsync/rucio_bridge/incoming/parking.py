@@ -14,6 +14,13 @@ When cms has freed the DOI, the node tries the parked batch again with a new `Pa
 unparks the facts as they are written. A removal waits like any other change, and only a suspension
 never waits (`suspensions`).
 
+The kind of a batch (`BatchKind`) says how its facts wait. Those of a WHOLE batch are written
+together or not at all, as in step 3. In a PARTIAL batch each waits alone, like the RSE in step 2.
+
+The own changesets of cms come here too, just after it has signed them, since they can touch parked
+facts or change other entries. They are *captured* (`is_captured`): they were read from the rows, so
+these rows neither come back nor go.
+
 The state of a `Parking` is its `_Outcome`, which says what the present attempt has written into the
 table of parked facts. A rollback undoes these rows, so the outcome is then discarded whole:
 
@@ -26,9 +33,16 @@ table of parked facts. A rollback undoes these rows, so the outcome is then disc
     park_unread            WRITTEN (no attempt)  PARKED, unless there were only suspensions
     finish                 any                   the same; this is the last step
 
-Two other values outlast rollbacks, and only grow: the `Findings` about what is in the way, and the
-`FollowUp` work. All three end with the `Parking`, within one transaction. What a retry must know is
-in the table of parked facts (`status.parked`).
+The rest outlasts rollbacks, since no rollback makes it untrue:
+
+    joining     which other batches the changes touch; it is settled before the first attempt
+    findings    what is in the way; it only grows
+    follow_up   what must be looked at again; it only grows
+    _changed    which fields of the entries have changed; `Materialise` shares it with the attempts
+    _removal    is only asked whose a row is, so nothing is ever put into its `Stage`
+
+All of it ends with the `Parking`, within one transaction. What a retry must know is in the table of
+parked facts (`status.parked`).
 
 That table has `had_row` for each fact, which says whether its own row was in this Rucio when it was
 parked. If it was not, a row with that name belongs to local users, and must stay when the fact
@@ -177,6 +191,8 @@ class Parking:
         DIDs with twins, and the links of these DIDs. `unpublished` is that of `park_all`.
         """
         findings = self.findings
+        # Only the inventory of these parked DIDs has changed, which is in no row. They stay in
+        # their batches as they are, and are neither written nor parked again.
         for did in self.joining.staying_parked & part.keys():
             del part[did]
             part.before.pop(did, None)
@@ -267,6 +283,8 @@ class Parking:
                 self._park_together(together, reasons, whole_batch, had_row)
         if reasons:
             self._enter(_State.PARKED)
+        # Changes that have parked nothing tie no batches together. But a retry, which joins its own
+        # batch, may: facts that wait for the same reasons as before were left in their batches.
         if self._outcome.new_count or self.batch in self.joining.joined:
             self._unite(whole_batch)
 
@@ -316,7 +334,9 @@ class Parking:
     def _to_remove(self, gone: list[Fact]) -> set[Fact]:
         """Returns the facts among `gone` whose removal must be parked."""
         to_remove = set(self.were_here(gone))
-        if self._changed.is_captured:  # a retry would take an own withdrawal for a removal by another instance
+        # cms has just withdrawn its dataset, whose rows stay here as private data. If that removal
+        # were parked, a retry would take it for one by another instance.
+        if self._changed.is_captured:
             to_remove -= self._removal.retracted([fact for fact in to_remove if isinstance(fact, Did)])
             links = [fact for fact in to_remove if isinstance(fact, (Attachment, Constituent))]
             to_remove -= self._removal.own_links(links, is_captured=True)
@@ -357,6 +377,9 @@ class Parking:
         if whole_batch.kind is not BatchKind.WHOLE:
             return
         joining = self.joining
+        # If no batch is blocked, the joined ones were tried with the changes, and have failed with
+        # them. Otherwise only those count whose collections the changes alter. A batch that they
+        # merely need, as for attaching its dataset to a container, must not wait for them.
         together = (joining.with_new_content | {self.batch}) if joining.blocked else joining.joined
         for other in together - {whole_batch}:
             if other.kind is BatchKind.WHOLE and parked.move(self._tx.session, other, whole_batch):
@@ -465,7 +488,9 @@ class Parking:
             for link in tx.rows.links_of(were_parked - collections):
                 if isinstance(link, Replica) and link.rse.instance == tx.me.name:
                     follow_up.unstated.add(link)
-        if not self._changed.is_captured:  # also those that come without an earlier entry
+        # A collection that another instance shares anew may have a row here already, with private
+        # content. If it is captured, the drain has just read that content.
+        if not self._changed.is_captured:
             follow_up.resumed.update(collections - part.before.keys())
         self.unpark(unparked)  # last, since `were_parked` is read from the table
 

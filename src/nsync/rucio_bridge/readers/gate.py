@@ -76,8 +76,12 @@ def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:
 
 
 class Gate:
-    """Answers within one transaction in which the map of scopes is in effect. It writes nothing.
-    It remembers only whether any DID is outdated, so make a new one for each transaction."""
+    """Answers within one transaction, and writes nothing. It remembers only whether any DID is
+    outdated, so make a new one for each transaction.
+
+    The map of scopes must be in effect (`scope_names`), since a foreign scope can have another name
+    in Rucio's rows than in the catalogue.
+    """
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
@@ -121,13 +125,15 @@ class Gate:
     def _is_outdated(self, located: Located) -> bool:
         """Tells whether the rows of a DID that readers find may lack a change."""
         tx, did = self._tx, located.did
-        # A lagging log may have changed the content of a record. That is too much for the table of
-        # outdated DIDs, so the statements of this DID are asked.
+        # If a lagging log has changed a value, its rest may change that again (R7.21). A record is
+        # then in the table of outdated DIDs. The files and collections in it are too many for that
+        # table, so for them the statements are asked.
         if not located.is_record and tx.backlog.has_changed(tx.catalogue, did):
             return True
         if not self._has_outdated:
             return False
-        # A container may have got an outdated collection only after that was listed.
+        # With a DID, the table gets the containers that are above it at that time. A container that
+        # has got it later is not in the table, so all collections in it are looked up.
         dids = self._readers.collections_in(did) if located.did_type == CONTAINER else [did]
         return bool(outdated.among(tx.connection, dids))
 
@@ -155,7 +161,9 @@ class Gate:
         dids = dids.difference(parked.hidden(tx.session, dids), withdrawn.among(tx.connection, dids))
         states = self._stated(dids)
 
-        # A state passes only to children that have none of their own (R5.9).
+        # A state passes only to children that have none of their own (R5.9). `passing_for_readers`
+        # leaves out the links that pass no state on, those whose removal is parked, and those that
+        # a lagging log has added and may take back.
         inheriting = {child for child, state in states.items() if state is None}
         children = children_by_parent(tx.passing_for_readers([link for link in links if link.child in inheriting]))
         public = [record for record, state in states.items() if state == PUBLIC]

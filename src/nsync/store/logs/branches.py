@@ -10,13 +10,20 @@ The *path* to an op has one *part* for each branch that leads to it: to the seco
 branch up to 9, and the second one up to 10. The op has seen all that these parts have seen. `pasts`
 answers for one part, and this module puts the answers together.
 
-A `Branches` is made for each transaction, and holds two things in memory:
+A `Branches` is made for each transaction, and holds this in memory:
 
-    _cache     what was read, and what follows from it. It is read at the first question, and
-               discarded whole by `forget`: after a write to the logs, a rollback to a savepoint, or
-               a new charter. `change` begins a new one without reading the branches again
-    _unsaved   the changes that are not written yet. It exists only within `saving_at_end`, and
-               `forget` leaves it alone, since the database could not give it back
+    _cache           what was read, and what follows from it. It is read at the first question, and
+                     discarded whole by `forget`: after a write to the logs, a rollback to a
+                     savepoint, or a new charter. `change` begins a new one without reading the
+                     branches again. What `_pasts` has read is discarded with it
+    _unsaved         the changes that are not written yet. It exists only within `saving_at_end`,
+                     and `forget` leaves it alone, since the database could not give it back. A
+                     savepoint must enclose that whole block, so that its rollback finds nothing
+                     unsaved
+    has_new_grants   only ever becomes True. After a rollback, that costs one search in vain
+
+The rows of segments are in the cache of the connection (`query_cache`), which forgets them itself
+when their table is written or rolled back.
 
 There are few branches, so all are read at once. An author can write any number of grants, so those
 of one organisation are read only when they are asked for and have changed (`grants`).
@@ -47,7 +54,9 @@ from nsync.store.sql.watch import BY_KEY
 
 _BRANCH, _OP, _SEGMENT = schema.branch.c, schema.op.c, schema.segment.c
 IS_BEHIND = exists().where(_BRANCH.applied < _BRANCH.last, _BRANCH.refused.is_(None))
-"""The condition that a log has stored changes that are neither applied nor refused."""
+"""The condition that a log has stored changes that are neither applied nor refused. SQL does
+not know the charter, so unlike `Branches.is_awaited` it also holds for the rest of a finished log.
+It only says that there may be work."""
 _DAMAGED = select(func.min(schema.damaged.c.first)).where(schema.damaged.c.branch == _BRANCH.id).scalar_subquery()
 _SEGMENTS = frozenset({schema.segment.name})
 _SEGMENT_WITH = (
@@ -63,7 +72,7 @@ _CHANGE = update(schema.branch).where(_BRANCH.id == bindparam("at")).prefix_with
 
 _OWN = "own "
 """The prefix of a stored value's name. The value tells on which branch this database signs as
-one author."""
+one author. A name has at most 32 characters, so only 22 hex digits of the author follow."""
 
 
 class BranchRow(NamedTuple):
@@ -74,11 +83,14 @@ class BranchRow(NamedTuple):
     parent: Optional[int]
     first: int
     last: int
+    """The last stored op. The hash and the stamp are those of its segment."""
     hash: bytes
     stamp_ms: int
     stamp_logical: int
     open_segments: int
+    """How many segments at its end belong to a changeset whose last segment has not arrived."""
     applied: int
+    """The last applied op."""
     applied_hash: Optional[bytes]
     applied_stamp_ms: Optional[int]
     applied_stamp_logical: Optional[int]
@@ -88,7 +100,8 @@ class BranchRow(NamedTuple):
 
     @property
     def head(self) -> Optional[Dep]:
-        """Returns the end of what is applied here; None if nothing of this branch is."""
+        """Returns the end of what is applied here; None if nothing of this branch is. The head that
+        peers compare is the end of what is stored, which may be later."""
         return None if self.applied_hash is None else Dep(self.author, self.applied, self.applied_hash)  # type: ignore[arg-type]
 
     @property
