@@ -229,3 +229,16 @@ def test_a_function_that_is_named_like_a_list_returns_one() -> None:
         if path.relative_to(SOURCE).parts[0] not in ("cli", "web"):
             found += returns_no_list.findall(path.read_text(encoding="utf-8"))
     assert found == []
+
+
+def test_no_module_repeats_the_glossaries() -> None:
+    """Copies of a definition soon differ. A few tables of cases begin their rows with terms too."""
+    tables_of_cases = {"transport/protocol/messages.py"}
+    pages = (ROOT / "docs/started/glossary.md", ROOT / "docs/developer/words.md")
+    terms = {term for page in pages for term in re.findall(r"(?m)^\| ([\w ]+) \|", page.read_text(encoding="utf-8"))}
+    found = set()
+    for path in SOURCE.rglob("*.py"):
+        header = path.read_text(encoding="utf-8").partition('\n"""')[0]
+        if len(terms.intersection(re.findall(r"(?m)^    (\w[\w ]*?)  +\w", header))) > 2:
+            found.add(str(path.relative_to(SOURCE)))
+    assert found <= tables_of_cases

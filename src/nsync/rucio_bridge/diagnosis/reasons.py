@@ -10,19 +10,7 @@ wait at each arrow:
 This module reads only what nodes have stored in the database, so it works on any host, and while no
 node runs. If it cannot tell whether a cause concerns a DID, it names the cause anyway.
 
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    extent     the facts that a report is about: single facts, or a DID with all its content. It
-               is *listed* unless the content is too large to be read. None stands for all facts
-    home       the organisation that owns a scope; for all others its DIDs are *foreign*
-    outbox     the table in which triggers name the rows that users have changed
-    audit      a scan of Rucio's tables for changes that no trigger has reported
-    log        the signed changes of one instance, in *changesets* that take effect as a whole
-    catalogue  the shared state that follows from all logs
-    withheld   present in this Rucio, but not published
-    parked     received, but not written, because it does not fit this Rucio. A *batch* is a group
-               of facts that are parked together
-
-The comments of `Cause` explain the other words.
+The comments of `Cause` explain each cause.
 """
 
 from __future__ import annotations

@@ -13,13 +13,8 @@ try can be expensive, and a change can stay parked for years. So needless tries 
 
 A pause ends early if the batch or its obstacles have visibly changed.
 
-    fact      a scope, DID, attachment, archive member, RSE or replica
-    batch     facts that are parked together, usually those of one signed change
-    cause     a fact that does not fit itself; the other facts of its batch only wait for it
-    partial   said of a batch in which each fact waits alone, and is written as soon as it fits
-    leftover  a row that is no longer shared, and stays because something here needs it
-    round     one pass through all batches
-    try       one attempt to write a batch; for a batch of leftovers, to remove their rows
+A *try* is one attempt to write a batch, or for a batch of leftovers, to remove their rows. In a
+PARTIAL batch, each fact waits alone, and is written as soon as it fits.
 """
 
 from __future__ import annotations

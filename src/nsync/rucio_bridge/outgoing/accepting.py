@@ -8,16 +8,6 @@ this module to its changeset, so each link is accepted as soon as it is signed.
 Records are shown as closed all the time. Their home accepts links by stating what its row says:
 closed or open. A grantee can only ask the home for a close (R5.6), which counts only right after a
 reopening. So it states both together, and never a reopening alone, which would cancel its request.
-
-    link          an attachment of a DID to a collection
-    record        a DID with an open-data state
-    home          the organisation that owns a scope; the scopes of this one are *own*
-    grantee       an instance that the home has permitted to write in its scope
-    shown         in the catalogue
-    hidden link   a link that is signed, but not shown
-    late link     a link that was added to a reopened record; it is not signed until the next close
-    unwanted link    a hidden link of this instance that is late, or whose row has gone
-    slot          the last statement of one author about one key
 """
 
 from __future__ import annotations

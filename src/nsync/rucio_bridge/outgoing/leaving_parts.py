@@ -5,12 +5,8 @@ decides which of its content leaves with it. To retract a million files in one c
 all peers busy for long. So this module counts the links that a drain takes along, and stores the
 rest as parts (`withdrawal_parts`). The `publisher` publishes these later, one at a time.
 
-    drain       one pass that turns the outbox, the queue of changed rows, into a changeset
-    link        an attachment, or a file in an archive; `did_of(link)` is its parent
-    stated      in the logs, so that this instance has to retract it when its row goes (`stated`)
-    part        a list of links that one later changeset retracts
-    last part   the part that retracts the collections themselves, after their content
-    emptying    said of a collection that waits for its last part
+The *last part* retracts the collections themselves, after their content. Until then, they are
+emptying.
 
 The catalogue still shows an emptying collection, since its retraction would detach all its files at
 once. But it is suspended and detached, so no reader gets to it.

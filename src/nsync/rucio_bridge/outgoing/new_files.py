@@ -14,17 +14,10 @@ An audit, or a new version of a record, names files that were published long ago
 packed, their rows are read in the same way, and compared with what is shown (`unchanged_files`). If
 they differ only by a new link, that is published here.
 
-    sheet       the ops about new files of one scope that are in the same collections, at the same
-                RSEs, and have values in the same fields, by column (`core.namespace.sheets`)
-    new         said of a file that no statement has ever named, or that has left the namespace and
-                returns like a new one (`returning`)
-    packed      said of a published file for which only the position of its op in the log is stored
-                (`store.catalogue.packed_files`)
-    unchanged   said of a packed file whose rows agree with what is shown, apart from new links
-    taken       said of a file that is in a new sheet, or unchanged
-    candidates  the files that this module looks at; it reads them one `FilePart` at a time
-    location    an RSE of a sheet, with the paths of its files unless Rucio's `hash` gives them
-    captured    named in the outbox, the queue of changed rows
+A file is *new* if no statement has ever named it, or if it has left the namespace and returns like
+a new one (`returning`). The *candidates* are read one `FilePart` at a time, and a file is *taken*
+if it is in a new sheet or unchanged. A *location* is an RSE of a sheet, with the paths of its files
+unless Rucio's `hash` gives them.
 """
 
 from __future__ import annotations

@@ -4,13 +4,7 @@ The options come from rucio.cfg, but triggers and other processes read only the 
 module stores them there when the bridge starts, and requests an audit if rows must be judged again.
 The `publisher` calls `before_drain` each time it publishes, since RSEs change while the node runs.
 
-    drain         one pass that turns the outbox, the queue of changed rows, into a changeset
-    audit         a scan of Rucio's tables that puts the names of rows into the outbox
-    misread       said of an option that limits what is shared, and is mistyped. Its last good
-                  value stays in effect, and drains publish nothing new (R7.24)
-    renewal       a new evaluation of the expression that selects the shared RSEs
-    foreign RSE   the row that stands for an RSE of another instance in this Rucio
-    twin          a private row that only has the name of another instance's DID
+A *renewal* is a new evaluation of the expression that selects the shared RSEs.
 """
 
 from __future__ import annotations

@@ -2,10 +2,6 @@
 
 A drain then publishes only what takes data back. The names stay in the outbox, so that what is new
 is not overwritten, and is published once the node has caught up.
-
-    outbox  the table that names the changed rows which the node has yet to publish
-    drain   one pass that compares the rows named in the outbox with the shared state, and
-            publishes the differences
 """
 
 from __future__ import annotations

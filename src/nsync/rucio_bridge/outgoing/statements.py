@@ -9,19 +9,8 @@ Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has 
 catalogue. A fact that is missing in `rows` has no row, and one that is missing in `shown` is not
 in the namespace.
 
-    key           a fact, or a field of a fact; a statement asserts or retracts one key
-    slot          the last statement of one author about one key
-    identity      the type of a DID, with the size and checksums of a file; the first one holds
-    document      the JSON text that describes open data (`opendata_meta`)
-    home          the organisation that owns a scope; other scopes are *foreign*
-    grantee       an instance that the home has permitted to write in its scope
-    waiting       said of a grantee's statement that the home has not acknowledged yet (R5.6)
-    predecessor   a retired instance whose statements this one may take back (`predecessors`)
-    private       said of a value that the operator or Rucio hides from others (`private_values`)
-    doubtful      said of a value that may be private (`doubts`), and of a removal that a daemon
-                  may have made (`granted_removals`); both are withheld
-    parked        received from another instance, but not written, since it does not fit here
-    withheld      not shared although others would expect it; `nsync did withheld` lists it
+A grantee's statement is *waiting* until the home has acknowledged it (R5.6). A value is *private*
+if the operator or Rucio hides it from others (`private_values`).
 """
 
 from __future__ import annotations

@@ -8,12 +8,7 @@ operator sees the reason with `nsync conflict list`, and the node tries again un
 This module only manages the table `nsync_parked`, which has one row for each fact.
 `incoming.parking` decides what is parked, and `node.retrying` tries it again.
 
-    fact       a scope, DID, attachment, archive member, RSE or replica
-    changeset  the changes that an instance has signed together, named like "atlas 12-40"
-    batch      facts that are parked together: a changeset, and later facts that depend on it
-    cause      a fact that does not fit itself (the dataset); others only wait for it (its files)
-    had a row  the fact was in this Rucio already when it was parked, so its row is outdated
-    twin       a private row here that only has the name of another instance's DID
+If a fact was in this Rucio already when it was parked, it *had a row*, which is now outdated.
 
 A batch has one of four kinds:
 

@@ -11,18 +11,6 @@ so that no log gets its name.
 
 The caller runs `check` for all DIDs first, so that a refusal changes nothing. Then it calls
 `withdraw` or `undo`.
-
-    root       a DID that the operator has named
-    content    the DIDs that leave with a root because nothing else needs them (`own_content`)
-    home       the organisation that owns a scope
-    log        the signed changes of one instance. To *retract* a DID is to sign that it has gone
-    drain      one pass that publishes the changes of the rows which the *outbox* names. To
-               *capture* a row is to name it there
-    part       one of several transactions in which a large collection leaves or returns. A
-               withdrawal is *finished* when its last part is published
-    sidecar    a small Rucio database with a node, which publishes data that are managed elsewhere.
-               It has *inherited* a DID that it got from another instance, and not from an import
-    leftover   a row that stays in this Rucio, listed as *parked*, after its DID has left
 """
 
 from __future__ import annotations
