@@ -67,9 +67,9 @@ READERS_OF_ALL_ROWS = {
         "web/public/rucio_listing.py",
     ),
     "they report how this Rucio differs from the namespace": (
+        "curation/allowing.py:_redacted_values",
         "curation/conflicts.py",
         "curation/did_report.py",
-        "federation/installation.py:_redacted_values",
         "instance/names.py",
         "rucio_bridge/completeness/",
         "rucio_bridge/diagnosis/",

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from nsync.curation import (
+        allowing,
         conflicts,
         decisions,
         deletion_texts,
@@ -61,6 +62,7 @@ else:
 
 
 MODULES = {
+    "allowing": "nsync.curation.allowing",
     "conflicts": "nsync.curation.conflicts",
     "decisions": "nsync.curation.decisions",
     "deletion_texts": "nsync.curation.deletion_texts",

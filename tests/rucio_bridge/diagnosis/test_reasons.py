@@ -16,9 +16,8 @@ from nsync.cli.conflict import list_ as conflict_list
 from nsync.cli.did import withheld as did_withheld
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
-from nsync.curation import conflicts, decisions, did_report, listings, provenance
+from nsync.curation import allowing, conflicts, decisions, did_report, listings, provenance
 from nsync.errors import ConfigError
-from nsync.federation import installation
 from nsync.instance.config import PublicSettings
 from nsync.rucio_bridge.diagnosis import reasons
 from nsync.rucio_bridge.node.bridge import Bridge
@@ -215,11 +214,11 @@ def test_allowing_a_did_with_a_withheld_value_is_refused_and_lifts_no_limit(pair
     withheld_value(atlas, cms)
     settings = PublicSettings(atlas.bridge.me, CHARTER, (), {}, EXPRESSION, None, 5.0)
     with (
-        patch.object(installation.config, "read_public", lambda: settings),
-        patch.object(installation, "get_engine", lambda: atlas.engine),
+        patch.object(allowing.config, "read_public", lambda: settings),
+        patch.object(allowing, "get_engine", lambda: atlas.engine),
         pytest.raises(ConfigError, match="give it a value that can be shared"),
     ):
-        installation.allow(str(RECORD), installation.Dialogue())
+        allowing.allow(str(RECORD), allowing.Dialogue())
     assert not atlas.query("SELECT 1 FROM nsync_kept WHERE name LIKE 'allowed%'")
 
 

@@ -10,9 +10,9 @@ from nsync.core.charter.verbs import WRITING_VERBS
 from nsync.core.namespace import runs
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.core.namespace.ops import Retract
-from nsync.curation import did_report, provenance
+from nsync.curation import allowing, did_report, provenance
 from nsync.errors import ConfigError
-from nsync.federation import installation, redacting
+from nsync.federation import redacting
 from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_bridge import operations
@@ -74,10 +74,10 @@ def correct(atlas):
 
 def allow(at, did, dialogue):
     with (
-        patch.object(installation.config, "read_public", lambda: at.bridge),
-        patch.object(installation, "get_engine", lambda: at.engine),
+        patch.object(allowing.config, "read_public", lambda: at.bridge),
+        patch.object(allowing, "get_engine", lambda: at.engine),
     ):
-        installation.allow(str(did), dialogue)
+        allowing.allow(str(did), dialogue)
 
 
 def report(at, did=RECORD):
