@@ -1,4 +1,12 @@
-"""Lets the node publish what it withholds, when the operator says so (`nsync bridge allow`)."""
+"""Lets the node publish what it withholds, when the operator says so (`nsync bridge allow`).
+
+    allow            a scope or a DID: its withheld changes, or else its pause by `publish_max`
+    allow_metadata   a private or doubtful field
+    allow_value      a doubtful text, in all fields
+
+What is published stays in the logs of all members. So each function that allows values shows them
+first and asks, while no transaction is open, and only then writes.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +32,24 @@ from nsync.store.withheld import CONFIRMED, REDACTED, WITHDRAWN, Withheld, field
 
 
 class _NotAgreedError(Exception):
-    """Undoes a release of redacted values that the operator has not seen."""
+    """Undoes the permission for redacted values that the operator has not seen."""
 
     def __init__(self, values: Mapping[Withheld, object]) -> None:
         self.values = values
 
 
 def allow(what: str, dialogue: Dialogue) -> tuple[bool, list[Withheld]]:
-    """Releases the changes that a grantee withholds of SCOPE or SCOPE:NAME, or else lets it pass
-    `[nsync] publish_max`. Returns whether anything was held back, and the released changes. It
-    shows redacted values first, and asks. Raises ConfigError."""
+    """Allows what is withheld of SCOPE or SCOPE:NAME. Returns whether anything was withheld, and
+    the allowed changes. Raises ConfigError.
+
+    One call does only one of these, so that the operator allows no more than he means:
+
+    1. If it is paused by `[nsync] publish_max`, it lifts that limit.
+    2. It allows changes of another member's data. If cms has a grant for a scope of atlas, it
+       withholds those from before the grant, and removals that one of its daemons may have made.
+    3. It allows the redacted values of a DID, after it has shown them and asked.
+    4. With none of these, it lifts the limit in advance.
+    """
     agreed: Mapping[Withheld, object] = {}
     while True:  # no transaction waits for the answer, so the values may change meanwhile
         try:
@@ -52,7 +68,7 @@ def _allow(what: str, agreed: Mapping[Withheld, object]) -> tuple[bool, list[Wit
     scope, colon, name = what.partition(":")
     database = RucioDatabase(get_engine(), settings.charter, settings.me)
     with database.writing_known_rucio("nothing is allowed", snapshot=False) as tx:
-        if released := operations.allow_withheld(tx, Did(scope, name) if colon else Scope(scope)):
+        if released := operations.allow_withheld(tx, Did(scope, name) if colon else Scope(scope)):  # cases 2 and 3
             if (values := _redacted_values(tx, released)) and values != agreed:
                 raise _NotAgreedError(values)
             return True, released
@@ -62,7 +78,7 @@ def _allow(what: str, agreed: Mapping[Withheld, object]) -> tuple[bool, list[Wit
             missing = names.no_scope(tx.connection, tx.charter, scope)
         if missing:
             raise ConfigError(f"{missing}; 'nsync did withheld' lists what is paused")
-        was_paused = operations.allow(tx, Did(scope, name) if colon else Scope(scope))
+        was_paused = operations.allow(tx, Did(scope, name) if colon else Scope(scope))  # cases 1 and 4
         if colon and not was_paused:
             _require_nothing_withheld(tx, Did(scope, name))  # the error undoes the permission
         return was_paused, []
@@ -79,8 +95,10 @@ def _redacted_values(tx: RucioTransaction, rows: Collection[Withheld]) -> dict[W
 
 
 def _require_nothing_withheld(tx: RucioTransaction, did: Did) -> None:
-    """Raises ConfigError if the operator probably means something that no permission releases."""
+    """Raises ConfigError if the DID has something withheld that `allow` does not publish, such as
+    a value that cannot be shared. The operator probably means that, and not the limit."""
     for wait in Waits(tx).why(extent.of_did(tx, did), [Cause.WITHHELD, Cause.NO_HOME, Cause.DOUBTFUL]):
+        # These two need no decision: the operator has confirmed the removal, or withdrawn the DID.
         if wait.row is not None and wait.row.code not in (CONFIRMED, WITHDRAWN):
             raise ConfigError(
                 f"nothing is allowed: {did} is not paused, and this command does not publish {wait}. To do:"
@@ -89,13 +107,14 @@ def _require_nothing_withheld(tx: RucioTransaction, did: Did) -> None:
 
 
 def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
-    """Releases a pattern that has left `[nsync] private_metadata`, or the doubtful keys that it
-    matches. A key that is named in full can be released before any shared DID has it. It first
+    """Allows a pattern that has left `[nsync] private_metadata`, or the doubtful keys that it
+    matches. A key that is named in full can be allowed before any shared DID has it. It first
     shows what that publishes, and asks. Raises ConfigError."""
     database = _database()
     with database.reading() as tx:
         _require_releasable(database, tx, pattern)
         leaving = operations.leaving_with(tx, pattern)
+        # `leaving` describes the values that would be published. `within` has the doubtful keys.
         if not (pattern in tx.private.patterns or leaving.within) and ("*" in pattern or "?" in pattern):
             others = ", ".join(unlisted(tx.connection)) or "none"
             raise ConfigError(
@@ -108,7 +127,7 @@ def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
 
 
 def allow_value(text: str, dialogue: Dialogue) -> Leaving:
-    """Releases a text that looks personal, or the paths below a folder, under all keys. It first
+    """Allows a text that looks personal, or the paths below a folder, under all keys. It first
     shows what that publishes, and asks. Raises ConfigError."""
     if not can_be_released(text):
         raise ConfigError(
@@ -121,6 +140,8 @@ def allow_value(text: str, dialogue: Dialogue) -> Leaving:
         database.require_known(tx, "nothing is allowed")
         leaving = operations.leaving_with_text(tx, text)
     _confirm_release(text, leaving, dialogue)
+    # A pattern is allowed only for the keys that the operator has seen. A text needs no such list:
+    # he agrees to the text itself, wherever it is now or later.
     _allow_text(database, text)
     return leaving
 
@@ -139,6 +160,7 @@ def _confirm_release(what: str, leaving: Leaving, dialogue: Dialogue) -> None:
     for key in leaving.keys:  # users' values must not control the terminal
         line = f"{key.key} ({key.kind}, {counted(key.dids, 'DID')}): {key.sample} in {key.sample_did}"
         dialogue.note("  " + printable(line))
+    # A key is allowed with its whole value, in which other keys may match private patterns.
     for name, patterns in leaving.within.items():
         if patterns:
             dialogue.warn(f"this publishes the private fields in {printable(name)} too: {', '.join(sorted(patterns))}")

@@ -1,5 +1,9 @@
 """Finds data that another member's collection has exposed against the will of their home (R5.9).
 
+cms may attach a DID of atlas to its own PUBLIC container. But that link *passes* the state on to
+the DID only if atlas has made the link, or has granted `publish` to cms (`Inheritance.passing`).
+Each case begins at a link that does not pass:
+
     leaked    Own DIDs that the log has shared, or has left shared, only because such a collection
               contained them. They stay shared until the operator withdraws them.
     listed    DIDs that are not public, and lie in a public collection of another home. Rucio's own
@@ -8,7 +12,7 @@
 Each case has a link between two homes, and few collections have one. The node looks for these
 among all shared collections when it starts, when such a link has changed, and after a full audit.
 After any other change it searches only those that it has found. It takes no lock and stores the
-first cases, and `nsync status` only looks at those again.
+first cases of each kind, and `nsync status` only looks at those again.
 """
 
 from __future__ import annotations
@@ -84,7 +88,7 @@ def linked_collections(tx: RucioTransaction) -> set[Did]:
 
 def search(tx: RucioTransaction, linked: Optional[Collection[Did]] = None) -> ExposedData:
     """Reads all cases. `linked` has the `linked_collections`, if they are known. The map of scopes
-    must be in effect."""
+    must be in effect, as in each transaction of a `RucioDatabase`."""
     collections = sorted(linked_collections(tx) if linked is None else linked)
     leaked: dict[Did, Did] = {}
     listed: list[ExposedDid] = []
@@ -108,11 +112,13 @@ def _crossing(tx: RucioTransaction, links: Iterable[Attachment]) -> set[Attachme
 
 
 def _stated_by_others(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
-    """Returns the links into foreign collections that the logs have, also if they are retracted."""
+    """Returns the links by which the logs have put these collections into foreign ones, also if
+    they are retracted. It leaves out those that are still there by the will of the home."""
     links: list[Attachment] = []
     for about in tx.catalogue.about(_without_state(tx, collections)).values():
         links += [key for key in about.slots if isinstance(key, Attachment) and not _is_own(tx, key.parent)]
     rows = tx.rows.read(links)
+    # A link that has lost its row passes nothing any more, whoever has made it.
     return set(links) - tx.inheritance.passing(link for link in links if link in rows)
 
 
@@ -153,7 +159,9 @@ def _decisions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Di
     none had seen a foreign link, that link was not the reason."""
     for some in chunks(dids):
         for did, about in tx.catalogue.about(some).items():
-            decisions = list(about.slots.get(did, ()))
+            decisions = list(about.slots.get(did, ()))  # about the DID itself
+            # `about` also has the links to the DID's parents. When atlas detached it from an own
+            # collection, it would have left, unless something else kept it shared.
             for key, slots in about.slots.items():
                 if isinstance(key, (Attachment, Constituent)) and _is_own(tx, did_of(key)):
                     decisions += [slot for slot in slots if slot.retract]
@@ -225,8 +233,10 @@ class ExposureSearch:
         self._database = database
         self._threads = threads
         self._searched: Optional[tuple[int, int]] = None
-        """How many ops were applied and how many crossings were noted at the last search."""
+        """Two counts at the last search: the applied ops, and `stale.crossings_noted`. The bridge
+        raises the second when a link between two homes changes, and at the end of a full audit."""
         self._linked: set[Did] = set()
+        """The `linked_collections`. They are read again only when the second count has changed."""
 
     def job(self) -> Job:
         """Returns the job."""
@@ -246,6 +256,7 @@ class ExposureSearch:
         with self._database.reading() as tx:
             ops = tx.connection.scalar(select(func.sum(schema.branch.c.applied))) or 0
             crossings = stale.crossings_noted(tx.connection)
+            # Nothing has changed, or Rucio's tables are of a release that nsync does not know.
             if (ops, crossings) == self._searched or not self._database.is_known(tx):
                 return self._searched, None
             if self._searched is None or crossings != self._searched[1]:

@@ -1,4 +1,8 @@
-"""Keeps a program from signing with a wrong clock, and tells it of stamps that are ahead (R3.7)."""
+"""Keeps a program from signing with a wrong clock, and tells it of stamps that are ahead (R3.7).
+
+Only a clock that is ahead does harm: peers do not apply a segment before the time of its stamp, nor
+any later one of that log. If no peer's time is known, the program may sign.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,9 @@ from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.transaction import Transaction
 from nsync.transport.peer_clocks import CLOCK_AGE_MS_MAX, clock_problem, clock_problem_from
 
-_CURE = "rotate_key() of a member of Namespace.join"
+_HOW_TO_REPLACE_KEY = "rotate_key() of a member of Namespace.join"
+"""What the messages advise for an own stamp that is ahead: a new key signs those changes again.
+Only a namespace from `Namespace.found` or `Namespace.join` can replace its key."""
 
 
 class _Measured(NamedTuple):
@@ -39,17 +45,22 @@ class ClockGuard:
             age_ms = int((time.monotonic() - measured.steady_s) * 1000)
             if age_ms <= CLOCK_AGE_MS_MAX:
                 return clock_problem(wall_ms() - measured.peers_ms - age_ms)
-        # Another process may gossip. A record from the future is about a clock that was set since.
-        now_ms, records = wall_ms(), read_peers()
-        return clock_problem_from((one for one in records if (one.contact_ms or 0) <= now_ms + AHEAD_MS_MAX), now_ms)
+        # Another process may gossip, and store what it measures. A contact in the future shows that
+        # the clock here was set back since, so that record describes an error that is corrected. It
+        # would count as recent until its time has come, and forbid signing for as long.
+        now_ms = wall_ms()
+        records = [record for record in read_peers() if (record.contact_ms or 0) <= now_ms + AHEAD_MS_MAX]
+        return clock_problem_from(records, now_ms)
 
 
 def stamp_problems(tx: Transaction, instance: str) -> list[str]:
-    """Returns what waits for its time: in the own log, and in those of others."""
-    return [problem.text for problem in stamps.problems(tx.connection, tx.branches, instance, wall_ms(), _CURE)]
+    """Returns a message for each instance, also this one, whose changes are not applied because a
+    stamp in its log is in the future."""
+    problems = stamps.problems(tx.connection, tx.branches, instance, wall_ms(), _HOW_TO_REPLACE_KEY)
+    return [problem.text for problem in problems]
 
 
 def why_peers_wait(tx: Transaction, me: Instance) -> Optional[str]:
     """Returns why peers will not apply what `me` signs now; None if they will."""
-    problems = stamps.problems(tx.connection, tx.branches, me.name, wall_ms(), _CURE)
+    problems = stamps.problems(tx.connection, tx.branches, me.name, wall_ms(), _HOW_TO_REPLACE_KEY)
     return next((problem.text for problem in problems if problem.instance == me.name), None)

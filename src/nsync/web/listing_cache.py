@@ -1,4 +1,8 @@
-"""Clears what is outdated in this server's memcached, before Rucio lists the files of open data."""
+"""Clears what is outdated in this server's memcached, before Rucio lists the files of open data.
+
+Rucio caches such a listing for two hours, and does not clear it when files change or leave. The
+node cannot reach a memcached that belongs to one server, so the server does it itself.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +20,14 @@ LOG = logging.getLogger(__name__)
 
 
 def refresh() -> None:
-    """Runs before each request. Rucio answers whatever goes wrong here."""
+    """Runs before each request. It never ends one: if it fails, Rucio's view still answers, perhaps
+    from its cache."""
     request, named = flask.request, flask.request.view_args or {}
     is_listing = request.blueprint in ("opendata", "opendata_public") and request.args.get("files") == "1"
     if not (is_listing and "name" in named and listing_cache.is_in_use()):
         return
     try:
+        # The arguments may be only a placeholder. `did_in` returns the DID that the client wrote.
         did = Did(*did_paths.did_in(f"{named['scope']}/{named['name']}"))
     except InvalidObject:
         return  # Rucio refuses this name

@@ -2,6 +2,10 @@
 
 A key is a column of Rucio's `dids`, else a key of the JSON metadata, else one of the open-data
 document. docs/reference/records.md says where the answers differ from those of Rucio's own filter.
+
+A column that Rucio gains in a later release is shared as a JSON key. `later_columns.HERE` names
+those that this Rucio has. A value that fits such a column is stored in it, and any other in the
+JSON metadata, so a filter must look at both.
 """
 
 from __future__ import annotations
@@ -106,6 +110,8 @@ def refuse_private(groups: Groups, private: PrivateKeys) -> None:
 
 
 def _in_record(key: str) -> ColumnElement[Any]:
+    """Returns the values of a key in a record's shared metadata, or else in its document.
+    `document_keys` has the latter by their paths. `index_key` replaces a long path by a hash."""
     return func.coalesce(values_of(_RECORD.metadata, key), values_of(_RECORD.document_keys, index_key(key)))
 
 
@@ -113,7 +119,8 @@ def _record_column(column: Column, key: str) -> ColumnElement[Any]:
     """Returns what a column of `dids` has at the home of a record."""
     if key in _OF_RECORDS:
         return column(key)
-    if key in later_columns.HERE:  # a record has it as a JSON key, of any type
+    if key in later_columns.HERE:
+        # A record has it only as a JSON key, of any type. For a NULL column, `_meets` looks there.
         return cast(null(), DIDS.c[key].type)
     if key not in SHARED_COLUMNS:
         others = ", ".join(_OF_RECORDS)
@@ -157,7 +164,7 @@ def _meets(condition: Condition, keys: _KeySources) -> _Test:
     is_met = column.is_(None) if asked.is_none else and_(column.is_not(None), _column_meets(column, asked))
     if key in SHARED_COLUMNS and not asked.is_none:  # a document can have a key of the same name, such as version
         is_met = or_(is_met, and_(column.is_(None), json_keys.meets(values, asked)))
-    elif key in later_columns.HERE:
+    elif key in later_columns.HERE:  # the filter asks for no value, so the JSON must have none either
         is_met = and_(is_met, ~json_keys.has_any(values))
     return ~is_met if is_denied else is_met
 

@@ -47,9 +47,7 @@ class _Connected(NamedTuple):
 _NONE = _Connected(None, None, [], [])
 
 
-def connect_rses(
-    session: Session, fts: Optional[str], distance: int, memory: Optional[str], vo: str = "def"
-) -> Optional[str]:
+def connect_rses(session: Session, fts: Optional[str], distance: int, memory: Optional[str], vo: str = "def") -> str:
     """Gives each foreign RSE of a VO the attribute `fts`, and a distance to each local RSE that
     uses no tokens. Without `fts`, it takes these away. What an operator has changed stays.
 

@@ -1,7 +1,11 @@
 """Adds rows for new DIDs, attachments and replicas: one statement writes a part of a changeset.
 
 The database copies what Rucio copies from a DID into its attachments and replicas: types, sizes and
-checksums. So a row whose DID is missing is not written, and the caller learns which one.
+checksums. So a row whose DID is missing is not written, and the caller learns which one. The other
+rows are written by then, but not counted, so the caller must roll back, as `Attempt` does.
+
+It also does what Rucio does beside such rows: it raises the counters of RSEs, marks the collections
+that get an archive, and notes the collections whose rules the judge must evaluate.
 """
 
 from __future__ import annotations
@@ -36,15 +40,22 @@ it alone is used. Otherwise PostgreSQL would read all replicas of an RSE for eac
 RSE_AND_SIZE = f"{RSE_ID.replace('c.rse_id', 'replicas.rse_id')}, replicas.bytes"
 _LETTERS = {state.name: state.value for state in ReplicaState}
 _FOREIGN_LETTERS = {state: _LETTERS[foreign_state(state)] for state in _LETTERS}
+"""The letter in Rucio's column for each state of a foreign replica. BAD is written as
+TEMPORARY_UNAVAILABLE, since the necromancer here would act on a BAD replica of another member."""
 
 
 class Inserts:
     """Adds rows within one transaction."""
 
     def __init__(self, session: Session, stage: Stage, is_new: bool, is_imported: bool = False) -> None:
-        """`is_new`: foreign collections are new to Rucio's transmogrifier, so local subscriptions
-        match them. `is_imported`: files are new too, as those of users are, and each new replica
-        counts one lock (`importing.writer.writing`)."""
+        """Prepares the writing.
+
+        - `stage` gets the names of the new collections, and of those with new content. The caller
+          passes them on to the judge at the end, by `CollectionWriter.recount`.
+        - `is_new`: collections get Rucio's flag of that name, so local subscriptions match them.
+        - `is_imported`: files get that flag too, as those of users do. Each new replica counts one
+          lock that no rule has, so that the reaper never deletes the bytes at the import's source.
+        """
         self.session = session
         self.stage = stage
         self.is_new = is_new
@@ -73,9 +84,10 @@ class Inserts:
 
     def attach(self, edges: Collection[Attachment]) -> Optional[Attachment]:
         """Adds missing attachments as Rucio does: with the size and checksums of a file, but not of
-        a collection. Rucio's judge evaluates the rules of each parent once, unless it is new.
+        a collection. Rucio's judge evaluates the rules of each parent once, unless this
+        transaction has added the parent, which then can have no rule yet.
 
-        Returns an attachment one of whose ends is missing, if there is one.
+        Returns an attachment one of whose ends is missing, if there is one. Then roll back.
         """
         if not edges:
             return None
@@ -107,9 +119,10 @@ class Inserts:
         Existing rows get the new path and state.
 
         `rses`: the RSEs by instance and name. `mine`: these are this instance's own replicas, which
-        came back. Existing rows stay as they are, and the new ones are remembered (`returned`).
+        peers have sent back after a backup was restored. Existing rows then stay as they are. The
+        new ones have lost their rules, and are remembered so that `nsync status` lists them.
 
-        Returns a replica whose DID is missing, if there is one.
+        Returns a replica whose DID is missing, if there is one. Then roll back.
         """
         if not desired:
             return None
@@ -210,7 +223,7 @@ def _new_dids(used: tuple[str, ...], is_new: bool, is_imported: bool) -> BoundQu
 
 _AT_DID, _AT_CHILD = same("d", "scope", "name"), "d.scope = s.child_scope AND d.name = s.child_name"
 _ATTACH = BoundQuery(
-    (*EDGE, "is_new boolean"),
+    (*EDGE, "has_new_parent boolean"),
     lambda sql: (
         f"""
     INSERT INTO {CONTENTS.name} (
@@ -219,7 +232,7 @@ _ATTACH = BoundQuery(
     SELECT s.scope, s.name, s.child_scope, s.child_name,
         {", ".join(f"CASE WHEN d.did_type = 'F' THEN d.{name} END" for name in _OF_FILES)},
         {as_letter(CONTENTS.c.did_type, "p.did_type")}, {as_letter(CONTENTS.c.child_type, "d.did_type")},
-        CASE WHEN NOT s.is_new THEN TRUE END, :now, :now
+        CASE WHEN NOT s.has_new_parent THEN TRUE END, :now, :now
     FROM {sql.rows} {sql.join(DIDS.name, "p", same("p", "scope", "name"))} {sql.join(DIDS.name, "d", _AT_CHILD)}
     WHERE NOT {has_row(CONTENTS.name, "c", same("c", *EDGE))}
     RETURNING scope, name, (
@@ -229,6 +242,8 @@ _ATTACH = BoundQuery(
     """
     ),
 )
+"""Adds the attachments that are missing. Returns for each its parent, and whether the child is an
+archive."""
 _EDGE_WITHOUT_DID = BoundQuery(
     EDGE,
     lambda sql: (

@@ -8,6 +8,8 @@ These accidents are handled:
     a session in use was ended   the driver's error      the pool replaces all connections
     the server is read-only      SQLSTATE 25006          the same: there may be a new primary
     the process was forked       a hook of Python        the child opens its own connections
+
+It also detects a pooler, such as PgBouncer, behind which a connection prepares no statements.
 """
 
 from __future__ import annotations
@@ -70,10 +72,9 @@ def look_after(engine: Engine, name: str = "nsync") -> None:
     _ENGINES.add(engine)
     if engine.dialect.driver == "psycopg":
         engine.dispose()  # its connections have no time-outs
-        # The header says which accident each of these listeners handles.
-        event.listen(engine, "do_connect", partial(_add_defaults, name))
-        event.listen(engine, "connect", _note_process)
-        event.listen(engine, "checkout", _require_usable)
+        event.listen(engine, "do_connect", partial(_add_defaults, name))  # the time-outs at this end
+        event.listen(engine, "connect", _note_process)  # for a fork
+        event.listen(engine, "checkout", _require_usable)  # for an ended session, and a fork
         event.listen(engine, "handle_error", _discard_read_only)
         event.listen(engine, "connect", _detect_pooler)  # first, since the next one asks for its result
         event.listen(engine, "connect", _set_server_time_outs)
@@ -138,6 +139,7 @@ def wrapped_error(connection: Connection, sql: str, error: Exception) -> Excepti
     if driver.closed:
         with suppress(DBAPIError):
             connection.exec_driver_sql("")  # by this SQLAlchemy finds it too
+    # None: the parameters of the statement. False: `hide_parameters`.
     return DBAPIError.instance(sql, None, error, driver.Error, False, connection.invalidated, connection.dialect)
 
 

@@ -1,6 +1,7 @@
 """Handles `/nsync/uploads`. A client describes its files in parts of up to 1000:
 
     POST /check   before it reads them: each part by names and sizes. Changes nothing
+                  With `sizes` in place of files, it asks for the withdrawn files of these sizes
     POST          before it sends them: each part with checksums. Reserves the names for a day
     PUT           at the end: the ids of the parts, or the files of the only one. Registers the
                   dataset, files, replicas, attachments and rules in one transaction
@@ -15,13 +16,15 @@ For a record it adds two requests (`record`):
     POST          reviews the drafts that names and patterns select. Changes nothing
     PUT           publishes the reviewed ones, unless one of them has changed
 
-A POST does what the PUT will do, and undoes it. So what would be refused at the end is refused at
-the start. Of the new files it writes only one, since the rows of the others are copies. If
-everything is registered already, both answer `{"done": true}`. So a client that lost an answer
-sends the request again.
+A POST is a trial: it does what the PUT will do, and undoes it. So what would be refused at the end
+is refused at the start. Of the new files it writes only one, since the rows of the others are
+alike. Only the reservation of names stays, which a second transaction makes after the trial. If
+everything is registered already, the reserving POST and the PUT answer `{"done": true}`. So a
+client that lost an answer sends the request again.
 
-The transaction of an upload waits for the row of its dataset first. After that each one gives way
-to Rucio's other work, and is repeated (`store.sql.lock_waits`).
+The transaction of an upload waits for the row of its dataset first, while it has no other lock.
+After that each transaction waits only briefly for a lock. Then it is rolled back and repeated, so
+that it never deadlocks with Rucio's other work (`store.sql.lock_waits`).
 """
 
 from __future__ import annotations
@@ -80,6 +83,8 @@ _STATUS = {
     DataIdentifierNotFound: 404,
     RSENotFound: 404,
 }
+"""The HTTP status for an error; 409 for all others. It is looked up by the exact type, since Rucio
+and the code for uploads have no subclasses of these."""
 
 _NOT_FOR_GUESTS = "users of other instances publish one record at a time, with 'nsync upload --publish'"
 _LOST = "the server has lost its connection to the database, so the result is unknown; run the command again"
@@ -148,8 +153,9 @@ def _answered(work: Callable[[], Any]) -> flask.Response:
 
 
 def _check() -> dict[str, Any]:
-    """Returns the doubts, which `_reserve` raises. With the first part, the client also learns what
-    it needs to judge its folder."""
+    """Returns the bytes that a part needs, and its doubts: the reasons against publishing, such as
+    a file that seems secret, for which `_reserve` refuses it. The client sends the bytes of the
+    earlier parts as `bytes_before`, so that the quota is checked for the whole upload."""
     if "sizes" in request.body():
         return _withdrawn_of_sizes()
     upload = request.upload(request.files(request.NAMED))
@@ -157,6 +163,8 @@ def _check() -> dict[str, Any]:
     def describe(session: Session) -> Iterator[dict[str, Any]]:
         missing, doubts = _rehearse(session, upload)
         answer = {"bytes": missing.bytes, "doubts": checks.as_json(doubts)}
+        # The client checks its local files for private and withdrawn ones. What it needs for that
+        # comes with the first part, or for a record with the answer to `POST /record`.
         if not request.bytes_before() and upload.record is None:
             dataset = DidName(upload.scope, upload.dataset)
             answer.update(withdrawn.about(session, dataset), is_shared=RecordContent(session, dataset).is_shared())
@@ -168,13 +176,14 @@ def _check() -> dict[str, Any]:
 
 
 def _withdrawn_of_sizes() -> dict[str, Any]:
-    """Returns the withdrawn files that files of some sizes may be copies of."""
+    """Returns the withdrawn files that have one of the `sizes`. The client compares their checksums
+    with those of its files, so that withdrawn bytes are not published again under a new name."""
     upload, sizes = request.upload([]), request.sizes()
     if request.is_guest():
         raise AccessDenied("only the users of this instance are told of the withdrawn files of other datasets")
 
     def describe(session: Session) -> Iterator[dict[str, Any]]:
-        contents = [(size, None, None) for size in sizes]
+        contents = [(size, None, None) for size in sizes]  # with any checksums
         yield {"withdrawn": withdrawn.like(session, DidName(upload.scope, upload.dataset), contents)}
         raise _Undo
 
@@ -198,6 +207,7 @@ def _reserve() -> tuple[dict[str, Any], int]:
 
     def reserve_names(session: Session) -> Iterator[dict[str, Any]]:
         until_ms = reservations.begin(session, upload, missing)
+        # Until this upload ends, nobody is to publish the dataset without its files.
         unfinished.begin(session, DidName(upload.scope, upload.dataset), missing)
         answer = {"until_ms": until_ms, "missing": list(map(request.did_of, missing.to_store))}
         if request.body().get("is_part") is True:
@@ -241,6 +251,8 @@ def _release(names: Sequence[DidName], digests: Optional[dict[DidName, str]]) ->
             raise _Undo
         yield from release.Release(session, issuer, names).run(digests)
 
+    # A repeated transaction sends its lines again. That does no harm: they only keep the connection
+    # busy, and the client reads no more than the last step and the result.
     return _streamed(_giving_way(None, publish))
 
 
@@ -276,13 +288,16 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
         registration = UploadRegistration(session, upload)
         all_files = (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]
         for number, files in enumerate(all_files):
-            context.renew(session)  # the parts before may have taken long
+            context.renew(session)  # reads withdrawals, grants and charter again: earlier parts may have taken long
             missing = registration.prepare(files)
             if not missing.is_nothing:
                 reservations.end(session, upload.owner, missing.rse_id, files)
+                # The permission for each name was checked at its reservation. That takes some
+                # queries, so a large upload repeats it only for one name of each scope.
                 registration.write(missing, is_large=len(parts) > 1)
                 checks.refuse(upload, checks.of_files(session, upload, missing))
             yield number, len(files)
+        # The dataset may be published again. The upload of a record ends later, with `PUT /record`.
         if upload.record is None:
             unfinished.end_plain(session, DidName(upload.scope, upload.dataset))
         failpoint("upload-rows")
@@ -295,7 +310,7 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
 
 def _giving_way(upload: Optional[Upload], work: Callable[[Session], Iterator[T]]) -> Iterator[T]:
     """Runs `work` in a transaction, and again while it does not get a lock. Yields what each try
-    yields."""
+    yields, so the last value is that of the try that has succeeded."""
     tries = lock_waits.Tries()
     while True:
         try:
@@ -321,7 +336,8 @@ def _writing(upload: Optional[Upload], wait_ms: int) -> Iterator[Session]:
                 if upload is not None:
                     is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
                     session.execute(select(_DID.name).where(is_dataset).with_for_update())
-                # JIT takes a plan that is avoided for a costly one.
+                # `using_indexes` gives other plans a huge cost. Where one is needed anyway, that
+                # would make PostgreSQL compile the query (JIT), which takes longer than running it.
                 connection.exec_driver_sql(f"SET LOCAL jit = off; {lock_waits.limit(wait_ms)}")
             with using_indexes(connection):
                 yield session
