@@ -11,6 +11,7 @@ import nsync
 from nsync import ConfigError, Namespace, NoEffectWarning, SigningKey, dataset
 from nsync.core.charter.invitation import Invitation
 from nsync.library import joining
+from nsync.library.clock_guard import ClockGuard
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
@@ -55,6 +56,15 @@ def test_the_peers_clocks_still_count_after_the_gossip(pair):
     atlas.publish(dataset("atlas.o:right"))
     cms.pull(atlas)
     assert [did.name for did in cms] == ["behind", "right"]
+
+
+@pytest.mark.parametrize("asleep_s", [120, 3600])
+def test_a_laptop_that_has_slept_since_the_gossip_may_sign(monkeypatch, asleep_s):
+    guard, awake_s = ClockGuard(), time.clock_gettime
+    guard.note(ahead_ms=0)
+    monkeypatch.setattr(time, "clock_gettime", lambda clock: awake_s(clock) + asleep_s)  # time.monotonic has stopped
+    with clock_ahead(asleep_s):
+        assert guard.problem(read_peers=list) is None
 
 
 def test_a_stamp_is_the_databases_or_both_sides_are_told(pair, store_url):

@@ -37,12 +37,12 @@ class ClockGuard:
 
     def note(self, ahead_ms: Optional[int]) -> None:
         """Notes how far the clock here is ahead of the median of the peers' clocks."""
-        self._measured = None if ahead_ms is None else _Measured(wall_ms() - ahead_ms, time.monotonic())
+        self._measured = None if ahead_ms is None else _Measured(wall_ms() - ahead_ms, _steady_s())
 
     def problem(self, read_peers: Callable[[], Iterable[PeerRecord]]) -> Optional[str]:
         """Returns why nothing may be signed now; None if it may."""
         if (measured := self._measured) is not None:
-            age_ms = int((time.monotonic() - measured.steady_s) * 1000)
+            age_ms = int((_steady_s() - measured.steady_s) * 1000)
             if age_ms <= CLOCK_AGE_MS_MAX:
                 return clock_problem(wall_ms() - measured.peers_ms - age_ms)
         # Another process may gossip, and store what it measures. A contact in the future shows that
@@ -51,6 +51,14 @@ class ClockGuard:
         now_ms = wall_ms()
         records = [record for record in read_peers() if (record.contact_ms or 0) <= now_ms + AHEAD_MS_MAX]
         return clock_problem_from(records, now_ms)
+
+
+def _steady_s() -> float:
+    """Reads a steady clock that goes on while the computer sleeps. `time.monotonic` stops then, so
+    the wall clock of a laptop that wakes up would seem to have jumped ahead."""
+    if not hasattr(time, "clock_gettime"):  # Windows
+        return time.monotonic()
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # only Linux has the first
 
 
 def stamp_problems(tx: Transaction, instance: str) -> list[str]:
