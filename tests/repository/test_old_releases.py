@@ -62,7 +62,6 @@ READERS_OF_STORED_DATA = {
     "follower/state.py": "a stored position may have a key that is no longer used",
     "store/comparisons.py": "commands read these stored results before a node has compared again",
     "store/redaction/": "the values of an old redaction are gone, so its fingerprints cannot be made again",
-    "instance/option_table.py": "the default of `guests` follows from what the database has stored",
     "importing/records/entries.py": "only the next import has the source that tells which addresses were taken",
     "importing/records/mapping.py": "only the next import has the source that tells which files were joined",
     "importing/writer/protocols.py": "only the next import has the source that tells which protocols it stated",
