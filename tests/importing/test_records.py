@@ -231,7 +231,7 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     def states():
         return {state_of(atlas, Did("atlas.open", f"record-{number}")) for number in (60, 61)}
 
-    assert "--republish matches nothing" in imported(atlas, records, "--republish")
+    assert "--republish had no effect" in imported(atlas, records, "--republish")
     said = imported(atlas, [record(60), record(61, file("s/61", size=-1))], "--suspend", code=4)
     assert said.count("is refused, and only set to SUSPENDED") == 2
     assert states() == {"SUSPENDED"}

@@ -108,7 +108,7 @@ class _UserTokens:
     def why_withheld(self, rse: str) -> Optional[str]:
         with suppress(RucioException):  # `token_for` has warned of it
             if self._users_token(rse) and not is_vouched_for(self._about(rse, "/attr/"), self._own_organisation):
-                advice = f"if your Rucio's operator trusts it, she can set its attribute {VOUCHED}"
+                advice = f"if your Rucio's operator trusts that RSE, she can set its attribute {VOUCHED}"
                 return f"your Rucio does not list {rse} as trusted; {advice}"
         return None
 

@@ -227,7 +227,7 @@ def read_options() -> Options:
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
     chosen = choice.parse(get_config().get(SECTION, "scopes", raw=True, fallback="*"))
     if is_old_db():
-        raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
+        raise ConfigError("Rucio's database schema does not match the installed Rucio; upgrade the database first")
     storage = StorageOptions(",".join(fts) or None, int(distance), allowed, _derives_istape())
     return Options(sidecar, _vo(), storage, chosen)
 

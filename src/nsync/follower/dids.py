@@ -210,7 +210,7 @@ class _Page:
             if row is not None and own_content.is_shared(self._site, row, details.entry):
                 own[did] = details._replace(parents=self._safe_parents(did, parents))
             elif parents:
-                self._note(did, Code.LOCAL_NAME, f"{parents[0]} contains it, and this Rucio lacks it under that name")
+                self._note(did, Code.LOCAL_NAME, f"{parents[0]} contains it, but that name is not the shared DID here")
         return own
 
     def _safe_parents(self, own: Did, parents: list[Did]) -> list[Did]:

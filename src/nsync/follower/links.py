@@ -212,7 +212,9 @@ def _without_cycles(site: Site, container: Did, children: dict[Did, DidDetails],
     fitting = {}
     for child, details in children.items():
         if child in above:
-            note(child, Code.WAITING, f"it cannot be attached to {container} yet, which it still contains here")
+            note(
+                child, Code.WAITING, f"it cannot be attached to {container} yet, since it still contains that DID here"
+            )
         else:
             fitting[child] = details
     return fitting

@@ -184,7 +184,7 @@ def _give(site: Site, model: Any, column: str, did: Did, value: Any, note: Note)
         is_in_this_vo = bearer.scope.vo == site.vo
         if not (is_in_this_vo and site.is_followed(site.did_rows([did_of(bearer)])[did_of(bearer)])):
             elsewhere = f"in the VO {bearer.scope.vo}, and Rucio allows it only once"
-            where = "here; give that DID another one" if is_in_this_vo else elsewhere
+            where = "here; give that DID another value" if is_in_this_vo else elsewhere
             note(did, Code.LOCAL_NAME, f"its {column} {value} belongs to {did_of(bearer)} {where}")
             return
         # The namespace gives it to one DID only, so the bearer has lost it, and its turn is later.

@@ -39,8 +39,8 @@ def flaw_text(site: Site, private: Did) -> str:
             f"set '[api] endpoints_remove = {PUBLIC_ROUTE}' for your servers and this daemon, and restart them"
         )
     return (
-        f"Rucio's public route would list {private} through this collection, although this site has not published it; "
-        "publish that DID, or take it out, or ask the owner of the collection to do so"
+        f"Rucio's public route would list {private} through this collection, although this site has not published it;"
+        " publish that DID, or detach it, or ask the owner of the collection to detach it"
     )
 
 

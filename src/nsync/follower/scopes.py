@@ -88,7 +88,7 @@ def _add(session: Session, scopes: Scopes, scope: str, account: InternalAccount)
     internal = InternalScope(scope, vo=account.vo)
     if (local := session.get(models.Scope, internal)) is not None:
         reason = f"the scope {local.scope} exists here, and belongs to the account {local.account}"
-        return misfit(Code.LOCAL_NAME, f"{reason}; if it is meant for the shared data, give it to {account}")
+        return misfit(Code.LOCAL_NAME, f"{reason}; if it is meant for the shared data, give the scope to {account}")
     if account not in scopes.accounts and session.get(models.Account, account) is not None:
         reason = f"the account {account} exists here, and the follower has not made it"
         return misfit(Code.LOCAL_NAME, f"{reason}; if nobody else uses it, give it the attribute {MARK}")

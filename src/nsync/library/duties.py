@@ -115,7 +115,7 @@ def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
     )
     if me is not None and len(tx.branches.of(me.author)) > 1:
         found.append(
-            "two databases have signed with this key, as after a restore; stop the other one, and rotate the key"
+            "two databases have signed with this key, as after a restore; stop the other program, and rotate the key"
         )
     if database.process.gossip_failure is not None:
         found.append(f"the gossip has ended: {database.process.gossip_failure}")

@@ -26,8 +26,9 @@ BESIDE_RUCIO = (
 )
 
 OF_ANOTHER_FEDERATION = (
-    "this database belongs to another federation than the given charter. Open it with the call that has made it, or"
-    " use a new database. Other names or keys in trial_charter make another federation; one of Namespace.found can grow"
+    "this database belongs to another federation than the given charter. Open it with the call that has made it, or use"
+    " a new database. Other names or keys in trial_charter make another federation; to add members later, use"
+    " Namespace.found"
 )
 OF_TWO_FEDERATIONS = (
     "this database has changes that were signed for another federation, so peers refuse them and all later ones."

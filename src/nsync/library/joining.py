@@ -211,8 +211,8 @@ def _require_no_join(files: InstanceFiles) -> None:
 
 def _warn_of_lost_database(files: InstanceFiles) -> None:
     LOG.warning(
-        "%s has keys already, but the database is new. Is its URL right? If the old one is lost, gossip until the"
-        " peers have brought its data, and call rotate_key()",
+        "%s has keys already, but the database is new. Is the database URL right? If the old database is lost, gossip"
+        " until the peers have brought its data, and call rotate_key()",
         files.directory,
     )
 

@@ -83,8 +83,8 @@ def _require_choice_if_suspended(catalogue: Catalogue, dids: set[Did]) -> None:
     for link, _ in reading.children(catalogue, suspended):
         if link.child not in dids:
             raise ValueError(
-                f"{did_of(link)} is SUSPENDED, and what is in it could be read again after its removal; remove that too"
-                " with recursive=True, or keep it with recursive=False"
+                f"{did_of(link)} is SUSPENDED, and what is in it could be read again after its removal; remove its"
+                " content too with recursive=True, or keep the content with recursive=False"
             )
 
 

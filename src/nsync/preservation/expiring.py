@@ -150,9 +150,9 @@ def _of_rule(rule: Row[Any], records_of: dict[Did, set[Did]]) -> tuple[str, Faul
     rule_id, did = str(rule.id).replace("-", ""), f"{rule.scope}:{rule.name}"
     date = lifetimes.end_of_rule(rule)
     text = (
-        f"the rule {rule_id} of {rule.account} for {did} ends on {date}. It is the last rule of {_named(records_of)}, "
-        "so the reaper can then delete the files, and with the last one erase "
-        f"{_named(set().union(*records_of.values()))}"
+        f"the rule {rule_id} of {rule.account} for {did} ends on {date}. It is the last rule of {_named(records_of)},"
+        " so the reaper can then delete the files, and with the last file erase"
+        f" {_named(set().union(*records_of.values()))}"
     )
     return date, Fault(text, lifetimes.keeping_rule(rule, rule_id, did), len(records_of))
 

@@ -43,7 +43,7 @@ def faults(subject: Subject) -> Iterator[Fault]:
         amount = f"{'at least ' if count == COUNT_MAX else ''}{counted(count, 'own replica')}"
         yield Fault(
             f"this Rucio and the log of this instance have disagreed about {amount}, such as {scope}:{name} at {rse},"
-            " as they do after a restore. These do not count as copies until their bytes are found",
+            " as they do after a restore. These replicas do not count as copies until their files are found on storage",
             things=count,
         )
 

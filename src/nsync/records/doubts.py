@@ -207,7 +207,10 @@ def _of_excludes(unused: Mapping[str, Sequence[str]]) -> Iterator[Doubt]:
 def _of_draft(kinds: Collection[Kind]) -> Iterator[Doubt]:
     for kind, what in OF_FOLDERS.items():
         if kind in kinds:
-            remedy = "to see the files, repeat that upload with --publish --dry-run. Then correct it, and upload again"
+            remedy = (
+                "to see the files, repeat that upload with --publish --dry-run. Then correct the folder or the pattern,"
+                " and upload again"
+            )
             yield Doubt(kind, "draft", f"the draft was uploaded with {what}; {remedy}")
 
 

@@ -46,8 +46,9 @@ def _losses(connection: Connection) -> dict[str, str]:
     line, version = by_new_rules.charter_chain(), in_effect.charter_chain()[-1]
     if version not in line and by_old_rules.charter_chain() != line:
         losses[version.hex()] = (
-            f"The charter in effect, {version.hex()}, is on another line than your organisation, and may be forged. To"
-            " keep it, run 'nsync join INVITATION' with a new invitation of a member that follows it."
+            f"The charter in effect, {version.hex()}, is not in the chain of charters that your organisation follows,"
+            " and may be forged. To keep it, run 'nsync join INVITATION' with a new invitation of a member that follows"
+            " it."
         )
     branches, before, after = Branches(connection, in_effect.charter()), by_old_rules.charter(), by_new_rules.charter()
     for instance in branches.charter.instances:

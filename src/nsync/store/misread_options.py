@@ -11,8 +11,8 @@ from sqlalchemy import Connection
 from nsync.store.sql import named_values
 
 WAITING = (
-    "correct rucio.cfg, and reload or start the node. A node that has started with this mistake publishes no new"
-    " DIDs, values or replicas; one that ran before it goes on publishing, with its previous settings"
+    "correct rucio.cfg, and reload or start the node. A node that has started with this mistake publishes no new DIDs,"
+    " values or replicas; a node that was already running goes on publishing, with its previous settings"
 )
 
 _NAME = "misread options"

@@ -40,6 +40,6 @@ def refuse_foreign(session: Session, rse: str) -> None:
     if said.get(ORIGIN) is not None:
         at = shared_rse("", rse, said[ORIGIN], said.get(SHARED_NAME))
         raise AccessDenied(
-            f"{rse} is storage of {at.instance}, and can never be written through this instance. Choose an RSE of this"
-            f" one, or give --instance {at.instance} --rse {at.rse} to nsync upload"
+            f"{rse} is storage of {at.instance}, and can never be written through this instance. Choose a local RSE, or"
+            f" give --instance {at.instance} --rse {at.rse} to nsync upload"
         )

@@ -177,7 +177,7 @@ class FileTransfer:
         if chosen := [replica for replica in self._replicas if replica["rse"] in self._context.rses]:
             return chosen
         other_rses = some_of(sorted({replica["rse"] for replica in self._replicas}))
-        why = f"it has no replica at {' or '.join(self._context.rses)}, but at {other_rses}"
+        why = f"it has no replica at {' or '.join(self._context.rses)}, only at {other_rses}"
         raise NotFetched("no-replica", why, results.FILE_NOT_FOUND)
 
     def _from_replicas(self, replicas: Sequence[Json], part: PartFile) -> Path:

@@ -70,7 +70,7 @@ _HOW_TO_ACCEPT = 'the storage option allow_incomplete=True, or behind a cache ns
 _HOW_TO_READ_SUSPENDED = 'allow_suspended=True, or behind a cache nsync={"allow_suspended": True}'
 _HOW_TO_CHOOSE_PARTS = (
     'add the storage option with_parts=True, or behind a cache nsync={"with_parts": True}, to get them as folders;'
-    " False in place of True does without them"
+    " with False they are left out"
 )
 
 
@@ -518,7 +518,7 @@ def _understood_readings(path: str, is_pattern: bool) -> list[TreePath]:
     magic = _MAGIC if is_pattern else re.compile(r"\*")  # a name can have ? and [ in it
     if literal := [reading for reading in understood if not magic.search(reading.root)]:
         return literal
-    raise InvalidName(printable(f"{path} has a pattern for its record; a tree has only one record"))
+    raise InvalidName(printable(f"{path} has a pattern for its record; a tree has only one record, so name one"))
 
 
 @contextmanager

@@ -67,7 +67,7 @@ class RangeReader:
         used = next((replica for replica in file.replicas if self._works.get(replica)), None)
         if used is not None:
             self._note(used, False)
-        advice = "discard it, also from a cache, and use get() or simplecache, which try each replica"
+        advice = "discard them, also from a cache, and use get() or simplecache, which try each replica"
         return OSError(errno.EIO, printable(f"the data read from {file.did} are damaged: {difference}; {advice}"))
 
     def _from_any_replica(

@@ -82,4 +82,4 @@ def require_whole(
         for gap in gaps:
             on_incomplete(gap)
     elif gaps:
-        raise DataIncomplete(f"{some_of(gaps)}. To take only what can be listed, add {how}", gaps)
+        raise DataIncomplete(f"{some_of(gaps)}. To accept incomplete data, add {how}", gaps)

@@ -31,10 +31,10 @@ from nsync.records.file_lists import object_in, shortfall
 from nsync.records.relations import NEWER, newest_version, parts_of, related_of
 
 _PARTS_BY_OPTION = (
-    "add --with-parts to include them, or --without-parts to do without them (in Python, with_parts=True or"
+    "add --with-parts to include them, or --without-parts to leave them out (in Python, with_parts=True or"
     " with_parts=False)"
 )
-_PARTS_BY_COMMAND = "'nsync files' includes them with --with-parts, and does without them with --without-parts"
+_PARTS_BY_COMMAND = "'nsync files' includes them with --with-parts, and leaves them out with --without-parts"
 """The advice of a listing that has no such options itself."""
 
 log = logging.getLogger("nsync.client")

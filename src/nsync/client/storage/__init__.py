@@ -230,7 +230,7 @@ class StorageClient:
 
     def _check_host(self, host: str) -> None:
         if host != self._member and not _names_this_machine(self._member) and self._is_local(host):
-            raise ReplicaFailed(f"{host} is a local address, which the remote {self._member} may not refer to")
+            raise ReplicaFailed(f"{host} is a local address, so it is refused from the remote server {self._member}")
 
 
 def _access(replica: Mapping[str, Any]) -> https.Access:

@@ -79,7 +79,7 @@ class UnverifiedTls(ssl.SSLContext):
         )
         if os.environ.get("X509_CERT_DIR"):
             return advice
-        return f"{advice}. Rucio's client then ignores ca_cert; if that names a CA of your own, add it in the same way"
+        return f"{advice}. Rucio's client then ignores ca_cert in rucio.cfg; if that names your own CA, add that CA too"
 
     def _issuer(self) -> str:
         from cryptography import x509  # it is slow to import

@@ -314,7 +314,10 @@ def _clean_up(writer: Writer, pfn: str, delete: Callable[[], None]) -> None:
 
 def _cause(error: Exception) -> str:
     if isinstance(error, RSEChecksumUnavailable):
-        return "the storage gives no checksum; its operator can set verify_checksum=False or skip_upload_stat=True"
+        return (
+            "the storage gives no checksum; its operator can set the RSE attribute verify_checksum=False or"
+            " skip_upload_stat=True"
+        )
     if isinstance(error, ReplicaFailed):
         return error.reason
     return one_line(" ".join(str(error).split())).rstrip(".") or type(error).__name__

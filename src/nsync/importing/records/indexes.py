@@ -125,7 +125,7 @@ class IndexReader:
         try:
             return self._asked(index, lambda replica: _checked(index, self._storage.read(replica)))
         except ReplicaFailed as error:
-            why = f"{error}; name a folder that has it with --indexes"
+            why = f"{error}; put a copy into a folder, and name that folder with --indexes"
             raise UnreadableIndex(f"its index {index.path} cannot be read: {why}") from error
 
     def _asked(self, file: FileEntry, ask: Callable[[Mapping[str, Any]], _T]) -> _T:

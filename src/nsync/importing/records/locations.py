@@ -89,8 +89,8 @@ class Locations:
             raise ValueError(f"is not stored at the RSE {', '.join(self._names)}; check --storage and --rse")
         if len(folders) >= FOLDERS_MAX:
             raise ValueError(
-                f"needs an RSE, and the import makes no more for {address.server}, which has {len(folders)}; add one "
-                "with --storage and --rse"
+                f"needs a new RSE, but {address.server} has {len(folders)} already, and the import makes no more by"
+                " itself; add one with --storage and --rse"
             )
         self._add(self._new_rse(address))
         return self.located(address)

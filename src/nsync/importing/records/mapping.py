@@ -44,7 +44,7 @@ RULES = {
     "unusable-name": "are named after their URL, since their given name is not a path, or is that of another file",
     "respelt": "have an address that is listed with other slashes, or with %3B for ';'",
     "no-files": "have no files, and are empty datasets",
-    "index-files": "have index files, and the files that these list are not imported",
+    "index-files": "have index files, but the files listed in them are not imported",
     "no-record-id": "have a recid that is not a number, so they got no record id",
     "no-doi": "have a doi that Rucio does not accept (it takes 10.NNNN/ and then letters, digits and -._;()/:),"
     " so it appears only in their document",

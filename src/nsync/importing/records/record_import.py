@@ -246,10 +246,10 @@ class RecordImport:
                 all_bytes += gain.bytes
                 is_mirrored = is_mirrored or gain.is_mirrored
         if not has_candidate:
-            self._dialogue.warn("--expand-indexes matches nothing: no published record lacks the files of its indexes")
+            self._dialogue.warn("--expand-indexes had no effect: no published record lacks the files of its indexes")
         if expandable:
             self._dialogue.note(
-                f"In all {size(all_bytes)}. The rules of mirrors copy new files even if that exceeds their budgets."
+                f"In all {size(all_bytes)}. Mirrors of these records copy the new files, even beyond their budgets."
             )
         if self._options.dry_run:
             return expandable
@@ -419,21 +419,21 @@ class RecordImport:
             parents = sorted({str(did) for dids in parents_by_file.values() for did in dids})
             if parents:
                 yield (
-                    f"a corrected file still has its old size or checksum in {some_of(parents)}; correct it there "
-                    "too. Until then the old file is not withdrawn"
+                    f"a corrected file still has its old size or checksum in {some_of(parents)}; import those records"
+                    " with the correction too. Until then the old file is not withdrawn"
                 )
 
     def _unused_options(self) -> Iterator[str]:
         """Yields a warning for each option that has had no effect."""
         options = self._options
         if (options.storage or options.rse) and not self._has_files:
-            yield f"{'--storage' if options.storage else '--rse'} matches nothing: no record has a file there"
+            yield f"{'--storage' if options.storage else '--rse'} had no effect: no record has a file there"
         if options.index_folder and not self._indexes.files_read:
-            yield f"--indexes matches nothing: no index was read from {options.index_folder}"
+            yield f"--indexes had no effect: no index file was read from {options.index_folder}; check that folder"
         if options.republishes and not self._has_republished:
-            yield "--republish matches nothing: none of these records is SUSPENDED"
+            yield "--republish had no effect: none of these records is SUSPENDED"
         if options.allows_corrections and not self._replaced:
-            yield "--allow-corrections matches nothing: no shared file was replaced"
+            yield "--allow-corrections had no effect: no shared file was replaced"
 
 
 def _needs_consent(read: _Input) -> bool:
@@ -455,5 +455,5 @@ def _is_new(seen: dict[str, tuple[Path, bytes]], recid: str, text: str, path: Pa
         return True
     first_path, first_digest = seen[recid]
     if first_digest != digest:
-        raise BadRecord(f"a different record in {first_path} has this recid too, and came first; give it another")
+        raise BadRecord(f"a different record in {first_path} has this recid too, and came first; change one recid")
     return False

@@ -21,8 +21,8 @@ def on_unclaimed(importer: Importer, scopes: LocalScopes) -> Iterator[str]:
         entries = tx.catalogue.entries(dids)
     if public := sorted(str(did) for did, entry in entries.items() if getattr(entry, "opendata", None) == PUBLIC):
         yield (
-            f"since the database was restored, no import has updated these PUBLIC data: {some_of(public)}; run their"
-            " own import again, or take them back with 'nsync did withdraw'"
+            f"since the database was restored, no import has updated these PUBLIC data: {some_of(public)}; repeat the"
+            " import that made them, or take them back with 'nsync did withdraw'"
         )
 
 

@@ -23,7 +23,8 @@ def waiting(subject: Subject) -> Iterator[Fault]:
     for source in subject.cached(sources):
         if source.waits:
             text = (
-                f"source {source.name}: the removal of {source.waiting} waits for your approval (it has {source.holds})"
+                f"source {source.name}: the removal of {source.waiting} waits for your approval (the import has"
+                f" {source.holds})"
             )
             if hidden := states.hidden(subject.connection, source.name):
                 text += f"; until then the import keeps {counted(len(hidden), 'DID')} SUSPENDED, such as {min(hidden)}"

@@ -32,7 +32,7 @@ def lifetimes_of(calls: RucioCalls, did: Did, files: Iterable[Did]) -> Iterator[
 
 def _of_last_rule(file: Did, rules: Sequence[Any]) -> Iterator[Lifetime]:
     if rules and not any(map(_lasts, rules)):
-        remedy = f"ask the source to take the lifetime from rule {rules[0]['id']}"
+        remedy = f"ask the source to remove the lifetime of rule {rules[0]['id']}"
         yield Lifetime(str(file), rules[0]["expires_at"], remedy, is_of_rule=True)
 
 

@@ -51,7 +51,7 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
     login = given if client_config is None else _with_config(given, url, client_config)
     ways = [way for way in (login.user, login.cert, login.token_file) if way is not None]
     if len(ways) != 1:
-        raise ConfigError(f"one way to log in at {url} is needed: {_WAYS}")
+        raise ConfigError(f"exactly one way to log in at {url} is needed: {_WAYS}")
     if login.user is not None and login.password is None and login.password_file is None:
         raise ConfigError(f"the password of {login.user} is missing: give --password-file, or set $NSYNC_PASSWORD")
     if (login.key and not login.cert) or (login.password_file and not login.user):

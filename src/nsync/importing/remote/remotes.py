@@ -292,8 +292,8 @@ def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRec
         record, older = _named(connection, name), restores.unapproved(connection, name)
     if older:
         dialogue.confirm(
-            f"{name} was restored, with an older version of {older}. Publish all as it is there now, even what was"
-            " suspended, detached or corrected after its backup?"
+            f"{name} was restored, with an older version of {older}. Publish all its data as they are now, even what"
+            " was suspended, detached or corrected after its backup?"
         )
         with writing_unlocked(database.engine) as connection:
             # What is newer than the backup looks erased, so each removal needs its own approval.
@@ -301,7 +301,7 @@ def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRec
             restores.forget(connection, name)
         return record
     if not any(record.waiting):
-        raise ConfigError(f"no removal of {name} waits for approval")
+        raise ConfigError(f"no removal from the source {name} waits for approval")
     dialogue.confirm(f"The import has {record.holds}. Remove {record.waiting} here and at all members?")
     with writing_unlocked(database.engine) as connection:
         tables.change(connection, name, approved=record.waiting)

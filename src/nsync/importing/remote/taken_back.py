@@ -106,7 +106,7 @@ class Hiding:
     # ---- one DID
 
     def _cause(self, row: SourceDid) -> Optional[Cause]:
-        unknown = f"it is not known whether the source has taken back a part of {row.did}"
+        unknown = f"it is not known whether the source has taken back content of {row.did}"
         if self._failures > FAILURES_MAX:
             return Cause(f"{unknown}: too many requests have failed", is_certain=False)
         doubt = None

@@ -123,7 +123,7 @@ class BatchWriter:
                 suspended += self.suspensions.among(read.item) if read.item else []
                 known.append(read)
             except (SourceError, UnfitData) as error:
-                self.leave(read.planned, FAILED, f"it is not known whether a part of it is SUSPENDED: {error}")
+                self.leave(read.planned, FAILED, f"it is not known whether some content is SUSPENDED: {error}")
         return known, suspended
 
     def _is_ready(self, read: ReadDid) -> bool:

@@ -172,7 +172,7 @@ class Pruner:
                     uses.add("attachments")
             if uses:
                 why = f"the source no longer has it, but {' and '.join(sorted(uses))} of other users still need it here"
-                report.refuse("held", f"{why}; it is not PUBLIC, and the next import removes it once they are gone")
+                report.refuse("held", f"{why}; it is not PUBLIC, and an import removes it once nothing needs it")
             else:
                 for row in parents:
                     parent = Did(external(row.scope), row.name)

@@ -148,7 +148,7 @@ def _require_same_folder(name: str, stated: Protocols, current: Protocols, wante
         lost |= (stated.keys() & current.keys()) - wanted.keys()
     if lost:
         # An RSE has only one folder at each server.
-        hint = "; if the same files lie there, give it with --storage too" if lost.isdisjoint(wanted) else ""
+        hint = "; if that address has the same files, give it with --storage too" if lost.isdisjoint(wanted) else ""
         raise RseTaken(
             f"the RSE {name} has {' and '.join(address_of(had[server]) for server in sorted(lost))}, and its files"
             f" would lose that address{hint}"

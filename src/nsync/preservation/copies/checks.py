@@ -31,8 +31,8 @@ ORPHAN_COPIES_MIN = 2
 """How many copies an orphaned dataset should have if `copies_min` is not set."""
 
 _STEPS = {
-    holds.UNLOCKED: "a rule or a mirror there protects them",
-    holds.UNCONFIRMED: "'nsync did confirm' there looks for them",
+    holds.UNLOCKED: "add a rule or a mirror there to protect them",
+    holds.UNCONFIRMED: "run 'nsync did confirm' there to look for them",
 }
 """The remedies for the reasons that have one."""
 
@@ -58,7 +58,7 @@ def _without_a_copy(subject: Subject) -> Iterator[Fault]:
         advice = f"To do: {_advice(dataset, subject.settings)}"
         yield Fault.advising(_describe_count(dataset), advice, f"nsync copies {quote(str(dataset.did))}")
     if more := sum(1 for _ in datasets):
-        yield Fault(f"{more} more without a copy", "nsync copies --own --fewer-than 1", more, is_rest=True)
+        yield Fault(f"{more} more without a full copy", "nsync copies --own --fewer-than 1", more, is_rest=True)
 
 
 def _reasons(dataset: PublicDataset) -> set[Optional[str]]:
@@ -162,17 +162,17 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
     members = len([organisation for organisation in settings.charter.organisations if not organisation.has_left])
     if dataset.copies == members and members < settings.copies_min:
         return (
-            f"all members have a copy, so invite a new one, or set [nsync] copies_min = {members} and reload the node"
+            f"all members have a full copy; invite another, or set [nsync] copies_min = {members} and reload the node"
         )
     for holding in dataset.holdings:
         if not holding.is_whole and (advice := _how_to_complete(holding, dataset, settings)):
             return advice
     if not dataset.copies:
-        return "no file is at a shared RSE that can be read; share its RSE, or end a downtime"
+        return "no file is at a shared RSE that can be read; share the RSE of the files, or open it for reading"
     ask = f"ask another member to run: nsync mirror add {quote(str(dataset.did))} --rse RSE"
     if not settings.mirrors:
         state = "is not set" if settings.mirrors is None else "is none"
-        allow = "set it to all or to names, so that copies of others count, reload the node"
+        allow = "so that copies of others count, set it to 'all' or to member names, reload the node"
         return f"[nsync] mirrors {state}; {allow}, and {ask}"
     return ask
 
@@ -195,7 +195,7 @@ def _how_to_complete(holding: Holding, dataset: PublicDataset, settings: PublicS
         verify = "'nsync verify'" if is_me else "'nsync verify' there"
         return f"{lacks}, since its verification found bad ones; {verify} says whether Rucio can replace them"
     if is_me:
-        return f"{lacks} at shared RSEs that can be read; bring them there with a rule, or end a downtime"
+        return f"{lacks} at shared RSEs that can be read; copy them there with a rule, or open their RSE for reading"
     return f"{lacks}; if it mirrors them, 'nsync mirror list' there shows the progress"
 
 

@@ -92,7 +92,7 @@ class Staleness:
         if self._captured is None:
             return StaleReason(OLD, "the node has not read all local changes yet, and they may concern any dataset")
         if job.has_old_basis(self._tx):
-            return StaleReason(OLD, "RSEs, grants or members have changed since the node counted")
+            return StaleReason(OLD, "RSEs, grants or members have changed since the node counted the copies")
         return None
 
     @property

@@ -83,10 +83,10 @@ def warn_of(
     staying = {instance.name for instance in member.instances if not instance.is_closed}.difference(leaving)
     if not staying:
         dialogue.note(
-            "Consider first whether another organisation should take over the data, since that is impossible after a "
-            f"departure. Once {member.name} has left, nobody can correct or withdraw its data, or allow a new mirror. "
-            f"An heir can take it over instead: 'nsync charter roots {member.name} --root KEY' (see "
-            "docs/operator/ending.md)."
+            "Consider first whether another organisation should take over the data, since that is impossible after a"
+            f" departure. Once {member.name} has left, nobody can correct or withdraw its data, or allow a new mirror."
+            f" To take them over instead, an heir runs 'nsync charter roots {member.name} --root KEY' (see"
+            " docs/operator/ending.md)."
         )
     # All data of the member are examined if they lose their home. With `storage_gone` they are too,
     # since the replicas of a silent instance are in no count.
@@ -134,7 +134,7 @@ def _doubts(counts: CopyList, unsettled: int) -> list[str]:
         reasons.append(why_incomplete)
     reasons += counts.remarks()
     if unsettled:
-        reasons.append(f"the copies of {counted(unsettled, 'dataset')} are not settled")
+        reasons.append(f"the copies of {counted(unsettled, 'dataset')} have no current count")
     return reasons
 
 

@@ -48,7 +48,7 @@ STEM_CHARS_MAX = 48
 """How much of a DID a name takes that is made from it."""
 
 NO_NODE = MirrorProblem(
-    "node-down", "the node is not running, so later data get no rules", "start it with 'nsync serve'", is_note=True
+    "node-down", "the node is not running, so new data get no rules", "start it with 'nsync serve'", is_note=True
 )
 
 
@@ -376,7 +376,7 @@ def _check_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogu
     if left_out and request.with_parts is None and request.filter is None:
         raise ConfigError(*left_out)
     if request.with_parts and not left_out:
-        dialogue.warn("--with-parts matches nothing: no record that is named has further parts")
+        dialogue.warn("--with-parts had no effect: none of the named records has further parts")
 
 
 def _show(tx: RucioTransaction, planned: MirrorPlan, shared_expression: str, dialogue: Dialogue) -> list[MirrorProblem]:
@@ -423,13 +423,14 @@ def _describe_plan(planned: MirrorPlan, rses: list[LocalRse], dialogue: Dialogue
     if (old := planned.left_behind) is not None:
         dialogue.note(
             f"  the mirror moves: its rules at {old.rse_expression} stay, as mirror {old.name}, until you remove that"
+            " mirror"
         )
     if mirror.budget is not None:
         left_out = progress.amount_of([row for row in planned.after.values() if row.state == LEFT_OUT])
         remark = f", which leaves out {left_out}" if left_out.datasets else ""
         dialogue.note(f"  budget:   {size(mirror.budget)}{remark}")
     elif not mirror.choice.dids:
-        dialogue.note("  budget:   none, so all later data are copied too")
+        dialogue.note("  budget:   none, so all matching data are copied, also future ones")
 
 
 def _warn_of_data(planned: MirrorPlan, refused: Counter[MirrorProblem], is_unlisted: bool, dialogue: Dialogue) -> None:
@@ -437,6 +438,6 @@ def _warn_of_data(planned: MirrorPlan, refused: Counter[MirrorProblem], is_unlis
     if is_unlisted:
         dialogue.warn("the node has not scanned all new containers yet, so there may be more; see 'nsync status'")
     elif not planned.after:
-        dialogue.warn("no public data match now, so only later ones are copied; check it with 'nsync query'")
+        dialogue.warn("no public data match now, so only future data are copied; check with 'nsync query'")
     for problem, count in refused.items():
         dialogue.warn(f"no rule for {counted(count, 'dataset')}: {refusals.describe(problem)}")

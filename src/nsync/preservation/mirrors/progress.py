@@ -245,7 +245,7 @@ def _notes(tx: RucioTransaction, mirror: Mirror, in_status: bool) -> Iterator[Mi
         yield MirrorProblem("moved", f"somebody has moved the rule for {named}", fix, is_note=True)
     if named := _named(tx, mirror, _IS_DELETED & IS_PUBLIC & ~is_moving):
         text = f"somebody has deleted the rule for {named}, and the node does not make it again"
-        yield MirrorProblem("deleted", text, f"{again} does", is_note=True)
+        yield MirrorProblem("deleted", text, f"to make it again, run {again}", is_note=True)
     has_end = RULES.c.expires_at.is_not(None) & ~RULES.c.locked
     ends = exists().where(RULES.c.id == MIRRORED.rule_id, has_end).correlate(schema.mirrored)
     if named := _named(tx, mirror, ends & IS_PUBLIC & ~is_moving):

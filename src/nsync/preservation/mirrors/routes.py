@@ -96,7 +96,7 @@ class TransferRoutes:
         offered = {row.scheme for rse in sources for row in protocols[rse.id] if row.third_party_copy_read is not None}
         if not offered:
             text = f"no source ({_names(sources)}) has a protocol for third-party copies"
-            return MirrorProblem("no-protocol", text, f"{sources[0].fact.instance} must allow them")
+            return MirrorProblem("no-protocol", text, f"{sources[0].fact.instance} must add such a protocol")
         accepted = {row.scheme for row in protocols[target.id] if row.third_party_copy_write is not None}
         similar = {other for scheme in accepted for other in release.similar_schemes().get(scheme, ())}
         if offered & (accepted | similar):

@@ -139,7 +139,9 @@ class CopyGuard:
             for page in self.marks.pages():
                 remaining.look_at(page)
         if remaining.bystanders:
-            self._dialogue.warn(f"{bystanders.warning(remaining.bystanders)}. A rule on them keeps their copies")
+            self._dialogue.warn(
+                f"{bystanders.warning(remaining.bystanders)}. To keep their files, give these collections a rule"
+            )
         self._require_allowed(remaining.loss)
         return remaining
 

@@ -72,7 +72,7 @@ def why_not_at(tx: RucioTransaction, bad: FileCopy, target: LocalRse) -> Optiona
     if not accounts:
         name = Did(swapped(bad.did.scope), bad.did.name)
         return (
-            "no rule locks it, so Rucio would delete it and fetch nothing; add one, best on its dataset:"
+            "no rule locks it, so Rucio would delete it and fetch nothing; add a rule, preferably on its dataset:"
             f" 'rucio rule add {name} --copies 1 --rses {target.name}'"
         )
     if not bad.agrees:

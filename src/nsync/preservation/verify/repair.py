@@ -428,9 +428,9 @@ def _why_not(tx: RucioTransaction, own: FileCopy, intact: FileCopy, intact_now: 
     # The next two come before the reasons that advise a copy by hand, which would be harmful here.
     if other := local_copies.other_file_at(tx.session, own):
         return (
-            f"{other} has the same address and other content, so a repair would overwrite that. If one corrects the "
-            "other, import each record that has the old one with --allow-corrections, or unlock the old file, which "
-            "a rule keeps here, with 'nsync did release'. Then run 'nsync verify'"
+            f"{other} has the same address and other content, so a repair would overwrite it. If one file corrects the"
+            " other, import each record with the old file again with --allow-corrections, or unlock the old file, which"
+            " a rule keeps here, with 'nsync did release'. Then run 'nsync verify'"
         )
     if why := declare_bad.why_distrusted(tx, own, source):
         return f"{source.name} has an intact copy, but {why}. Then run 'nsync verify'"

@@ -25,8 +25,8 @@ from nsync.store.sql.bound_rows import BoundQuery, has_row, same
 from nsync.store.sql.queries import using_indexes
 
 FIRST_END_OPEN_DATA = (
-    ". This Rucio cannot erase it while it is open data, so first end that (docs/operator/taking_back.md,"
-    ' "Erasing open data")'
+    ". This Rucio cannot erase it while it is open data, so first remove its open-data state"
+    ' (docs/operator/taking_back.md, "Erasing open data")'
 )
 """What is added to each advice to erase a DID that is `refused`."""
 

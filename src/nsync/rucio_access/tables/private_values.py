@@ -200,8 +200,8 @@ def end_pattern(connection: Connection, pattern: str) -> None:
 def describe_unlisted(pattern: str) -> str:
     """Says that a pattern stays in effect, and what the operator can do."""
     return (
-        f"{pattern} has left [nsync] private_metadata, and stays private. If that is a mistake, put it back. To see"
-        f" its values and publish them: {release_command(pattern)}"
+        f"{pattern} was removed from [nsync] private_metadata, but stays private. If the removal was a mistake, put it"
+        f" back. To see its values and publish them: {release_command(pattern)}"
     )
 
 

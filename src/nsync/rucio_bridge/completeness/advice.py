@@ -46,7 +46,7 @@ HOME, HERE = Actor
 # fmt: off
 ADVICE = {
     codes.WITHHELD: CauseAdvice(
-        HOME, "a part of it cannot be shared",
+        HOME, "some of it cannot be shared",
         "run 'nsync did withheld' at {home}. It lists what is not shared, and how to correct that"),
     codes.CONFLICT: CauseAdvice(
         HOME, "a change to it has lost a conflict",
@@ -57,10 +57,10 @@ ADVICE = {
         " has marked as LOST needs a new name for that. If nobody has the files, {home} accepts the loss by reopening"
         " and closing {did}"),
     codes.PARKED: CauseAdvice(
-        HERE, "a part of it is parked",
-        "run 'nsync conflict list'. It says why this Rucio cannot store that part, and what to do"),
+        HERE, "some of it is parked",
+        "run 'nsync conflict list'. It says why this Rucio cannot store those rows, and what to do"),
     codes.REMOVED: CauseAdvice(
-        HERE, "a part of it was removed from this Rucio",
+        HERE, "some of it was removed from this Rucio",
         "'{diff} --repair' restores what was removed here. If it finds nothing, the missing files belong to another"
         " member, which has withdrawn or deleted them: ask {home} to detach them"),
     codes.EDITED: CauseAdvice(
@@ -68,7 +68,7 @@ ADVICE = {
         "'{diff} --repair' lists the changes that were made here, and undoes them"),
     codes.TAKEN: CauseAdvice(
         HERE, "a local DID has its record id",
-        "give the local DID another record id. The node then writes the shared one within 30 s"),
+        "give the local DID another record id. The node then writes the shared record id within 30 s"),
     codes.TOO_LARGE: CauseAdvice(
         HOME, "its record id is too large for Rucio",
         "{home} gives the record a smaller id"),
@@ -87,10 +87,10 @@ ADVICE = {
         "{home}, or another member that has the file, puts a replica at a shared RSE. If the file is in an archive,"
         " {home} attaches the archive to open data. Only if nobody has the file any more, {closing}"),
     codes.NOT_PUBLIC: CauseAdvice(
-        HOME, "a part of it is not public",
-        "{home} takes that part out of {did}, unless the part becomes PUBLIC"),
+        HOME, "some of it is not public",
+        "{home} takes that content out of {did}, unless the content becomes PUBLIC"),
     codes.HIDDEN: CauseAdvice(
-        HERE, "you hide a part of it",
+        HERE, "you have hidden some of it",
         "'nsync did unhide DID' shows it again"),
 }
 """The actor, the heading and the usual advice of each cause."""
@@ -147,8 +147,8 @@ def how_to_take_out(tx: RucioTransaction, parent: Did, part: Did) -> str:
     newest = newer[-1].did if newer and parent not in public_containers.holding(tx, newer[-1].did) else None
     step = f"take {part} out of {parent}" if newest is None else f"put its new version {newest} in its place"
     return (
-        f"unless {part} becomes PUBLIC, {step}. A rule on {parent} then no longer protects {part}, so first give that"
-        f" a rule of its own if you need its bytes. Then {public_containers.how_to_mend(tx, parent, part, newest)}"
+        f"unless {part} becomes PUBLIC, {step}. A rule on {parent} then no longer protects {part}, so if you need its"
+        f" files, first give it a rule of its own. Then {public_containers.how_to_mend(tx, parent, part, newest)}"
     )
 
 
@@ -156,6 +156,6 @@ def how_to_make_available(scope: str, name: str, rse: str) -> str:
     """Says how a file whose replica at `rse` is UNAVAILABLE gets one that can be read."""
     replica = {"scope": scope, "name": name, "state": "A"}
     return (
-        f"upload the file to another RSE; or see that it is intact at its path at {rse}, and let an administrator"
+        f"upload the file to another RSE; or check that it is intact at its path at {rse}, and let an administrator"
         f" call rucio.client.Client().update_replicas_states({rse!r}, [{replica!r}])"
     )

@@ -127,7 +127,7 @@ def _advice_for_offered(tx: RucioTransaction, did: Did, root: Did) -> Advice:
                 f"if the storage of {rse.instance} still answers, run 'nsync mirror add {quote(str(root))} --rse RSE'."
                 f" Only if nobody has the file, {how_to_close(tx, root, did)}"
             )
-            advice = Advice(fix, why=f"{rse.instance} had one, and {absence}")
+            advice = Advice(fix, why=f"{rse.instance} had a replica, and {absence}")
         elif DOWN in entry.attributes:
             fix = f"wait until {rse.instance} opens {rse.rse} again"
             advice = Advice(fix, rse.instance, f"{rse.instance} has closed {rse.rse} for reading")
@@ -193,7 +193,7 @@ class Causes:
         understood = cause if cause in AT_HOME else codes.WITHHELD
         text, fix = AT_HOME[understood].format(home=home), ""
         if understood == codes.LOST and is_container:  # its inventory does not say which part has lost them
-            fix = f"'nsync did status {quote(str(did))}' at {home} names the part that is lost, and what to do"
+            fix = f"'nsync did status {quote(str(did))}' at {home} names the content that is lost, and what to do"
         self.add(understood, f"{did}: {text}" if is_part else text, fix, did=did, who=home)
 
     def add_short(self, tx: RucioTransaction, did: Did, lacking: str) -> None:

@@ -65,8 +65,8 @@ class RemovalNote(NamedTuple):
     def advice(self) -> str:
         """Returns what the operator can do."""
         return (
-            f"Ask there whether a user has meant this, or a daemon has done it. '{self.command('publish')}' restores"
-            f" the record, and '{self.command('accept')}' accepts the removal"
+            f"Ask that instance whether a user did this on purpose, or a daemon did. '{self.command('publish')}'"
+            f" restores the record, and '{self.command('accept')}' accepts the removal"
         )
 
 

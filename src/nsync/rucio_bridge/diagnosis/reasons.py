@@ -53,7 +53,7 @@ SEARCHED_MAX = 20_000
 That takes a second."""
 CAUSES_MAX = 3
 """How many of the facts that block a parked batch are named."""
-OLD_ANSWERS = "no node works on this database, so what is known of the other instances is old"
+OLD_ANSWERS = "no node works on this database, so the information on other instances is out of date"
 
 
 class Cause(str, Enum):
@@ -590,5 +590,5 @@ def _withheld_wait(row: Withheld) -> Wait:
 
 def _cannot_tell(cause: Cause, state: str, command: str) -> Wait:
     """Returns the wait which says that too many facts are in `state` to search them."""
-    reason = f"over {SEARCHED_MAX:,} rows are {state} here, which is too many to tell whether its content is concerned"
+    reason = f"over {SEARCHED_MAX:,} rows are {state} here, which is too many to search them for its content"
     return Wait(cause, reason, "raise --limit above the size of its content, or read the whole list", command)

@@ -459,7 +459,7 @@ class Attempt:
         for rse in missing - entries.keys() - own:
             self.refusals.add({rse: Reason(ReasonCode.LOCAL, f"{rse} is not in this Rucio")})
         for rse in own:
-            text = f"{rse} had replicas that come back, and is not in this Rucio any more; add it again"
+            text = f"{rse} is not in this Rucio any more, but the signed log has replicas there; add it again"
             self.refusals.add({rse: Reason(ReasonCode.LOCAL, text)})
         if self._has_refused:
             return False

@@ -231,7 +231,7 @@ class EntryChecks:
             return Reason(
                 ReasonCode.LOCAL,
                 f"{did} exists here as {row.identity}, and is {entry.identity} in the shared namespace (first at"
-                f" {entry.origin}); keep the local one and leave this parked, or erase it"
+                f" {entry.origin}); keep the local DID (the shared one then stays parked), or erase it"
                 + erasing.precondition(self.session, did),
             )
         if entry.meta and (problem := metadata.metadata_problem(entry)):

@@ -240,7 +240,7 @@ def _try_without_writers(tx: RucioTransaction, table: str) -> bool:
     if locked.table != table:
         return False
     # That mode admits Rucio's SELECT FOR UPDATE. A stronger one admits only its owner.
-    LOG.warning("that was not enough; Rucio's writes to %s wait until the changeset is written", table)
+    LOG.warning("the rows are still locked; Rucio's writes to %s wait until the changeset is written", table)
     has_table = wait_for(tx.connection, f"LOCK TABLE {table} IN EXCLUSIVE MODE", TABLE_WAIT_MS)
     return has_table and try_all(tx, has_savepoint=True) is None
 

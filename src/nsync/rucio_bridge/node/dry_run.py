@@ -122,7 +122,7 @@ class _Rehearsal:
         """Publishes, and then applies. The caller must roll back."""
         tx, connection = self._tx, self._tx.connection
         is_sqlite = connection.dialect.name == "sqlite"
-        advice = "On SQLite it cannot take longer" if is_sqlite else "Stop the node if it runs, and try again"
+        advice = "On SQLite a dry run has a time limit" if is_sqlite else "Stop the node if it runs, and try again"
         try:
             with giving_way(connection), time_limit(connection, S_MAX if is_sqlite else math.inf):
                 outbox.use_copy(connection)

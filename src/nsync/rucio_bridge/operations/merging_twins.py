@@ -55,7 +55,7 @@ def plan_merge(tx: RucioTransaction, did: Did) -> MergePlan:
     """Reads what a merge would do. Raises ConfigError if there can be none."""
     twin = twins.parked_among(tx, [did]).get(did)
     if twin is None or parked.hidden(tx.session, [did]):
-        raise ConfigError(f"{did} is not parked for a private DID of its name; 'nsync conflict list' lists what is")
+        raise ConfigError(f"{did} is not parked for a private DID of its name; see 'nsync conflict list'")
     if not twin.row.agrees(twin.shared.identity):
         raise ConfigError(f"a {twin.row} cannot be merged with a {twin.shared.identity}: {twin.reason.text}")
     row = tx.rows.read_dids([did])[did]

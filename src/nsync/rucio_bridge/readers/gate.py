@@ -67,7 +67,7 @@ def require_informed(connection: Connection, me: Instance) -> None:
     if restores.must_wait(connection, me):
         raise CannotTell(me.name, "may have been restored from a backup, and its node has not caught up since")
     if schema_version.may_miss_suspensions(connection):
-        raise CannotTell(me.name, "may lack suspensions, since nsync has not known the tables of its Rucio")
+        raise CannotTell(me.name, "may lack suspensions, since its nsync did not support its Rucio's database schema")
 
 
 def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:

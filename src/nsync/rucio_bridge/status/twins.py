@@ -107,11 +107,11 @@ class Twin(NamedTuple):
             )
         text = (
             f"{self.did} exists here as a private {self.row} of account {self.account!r}, which stays private. So the"
-            f" {self.shared.identity} that {self.shared.origin} shares under this name is parked. To get it, {way_out}"
-            f"{self.before_erasing}"
+            f" {self.shared.identity} that {self.shared.origin} shares under this name is parked. To get the shared"
+            f" DID, {way_out}{self.before_erasing}"
         )
         if self.row.agrees(self.shared.identity):
-            text += f". If both are meant to be one, run {merge}"
+            text += f". If both are the same data, run {merge}"
         return Reason(ReasonCode.TWIN, text)
 
 

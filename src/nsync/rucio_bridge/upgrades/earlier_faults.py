@@ -146,7 +146,7 @@ def _has_ignored_withdrawal(tx: RucioTransaction, did: Did, top: Did, retracted_
     if is_proven:
         LOG.warning("%s was shared although %s is withdrawn; it leaves now", did, top)
     elif slots:
-        LOG.warning("%s lies in the withdrawn %s, and stays shared; withdraw it too if that is not meant", did, top)
+        LOG.warning("%s lies in the withdrawn %s, and stays shared; if it should not, withdraw it too", did, top)
     return is_proven
 
 

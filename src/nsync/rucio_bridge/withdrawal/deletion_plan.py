@@ -93,8 +93,8 @@ def plan(tx: RucioTransaction, named: Collection[Did]) -> DeletionPlan:
     Raises ConfigError if one of them is a twin (R7.27)."""
     if private := sorted(twins.among(tx, named)):
         raise ConfigError(
-            f"nothing is changed: {private[0]} {TWIN}, and nsync never deletes that. Leave out --delete-files to"
-            " withdraw the shared DID"
+            f"nothing is changed: {private[0]} {TWIN}, and nsync never deletes private DIDs. Leave out --delete-files"
+            " to withdraw the shared DID"
         )
     choice = choose(tx, named)
     rules = [rule for rule in stored_files.rules_of(tx, choice.going) if not rule.is_locked]

@@ -84,9 +84,9 @@ def _shows_tombstone(tx: RucioTransaction, did: Did, note: Callable[[str], None]
         unstated = {link.child for link in links if not slots.get(link)}
         if new := unstated - withdrawn.among(tx.connection, unstated):
             note(
-                f"the tombstone of {did} (its citation and the reason of its suspension) does not return, since "
-                f"{some_of(sorted(map(str, new)))} would be shared with it for the first time; detach that, withdraw "
-                "the record, and undo that again"
+                f"the tombstone of {did} (its citation and the reason of its suspension) does not return, since"
+                f" {some_of(sorted(map(str, new)))} would be shared with it for the first time; detach that content,"
+                " withdraw the record, and run --undo again"
             )
             return False
     return True

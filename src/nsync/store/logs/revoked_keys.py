@@ -42,8 +42,8 @@ def not_in_effect(connection: Connection, documents: KnownDocuments) -> Iterator
                 if key.ends is None and key.key in lapsed:
                     fix = f"nsync key relist {key.key.hex()}"
                     reason = (
-                        f"a later manifest has left it out. {member.name} repeats it with '{fix}', or with 'nsync key"
-                        " rotate' where a node still signs with this key"
+                        f"a later manifest has left it out. {member.name} can repeat the revocation with '{fix}', or"
+                        " with 'nsync key rotate' where a node still signs with this key"
                     )
                     yield IneffectiveRevocation(instance, key, reason, fix)
                 elif revocation := _with_missing_end(branches, member, instance, key):

@@ -127,13 +127,13 @@ def problems(connection: Connection, branches: Branches, me: str, now_ms: int, c
             yield StampProblem(text, None)
         elif name == me:
             text = (
-                f"{finding}. Until then no peer applies it or any later change. If the clock here is right, {cure}"
+                f"{finding}. Until that time no peer applies it or any later change. If the clock here is right, {cure}"
                 " publishes these changes again with the right time"
             )
             yield StampProblem(text, name)
         else:
             text = (
-                f"{finding}. Until then it waits here, with all later changes of {name}. If the clock here is right,"
-                f" {name} ends this with 'nsync key rotate'"
+                f"{finding}. Until that time it waits here, with all later changes of {name}. If the clock here is"
+                f" right, {name} ends this with 'nsync key rotate'"
             )
             yield StampProblem(text, name)

@@ -142,7 +142,7 @@ def check(catalogue: Catalogue, order: Order) -> list[OldValue]:
         if not all(map(redaction.includes, earlier)):
             raise _refusal(f"another redaction of {name} came first. {order.home} runs 'nsync did redact' again")
         if body_hash(blanks.blanked(ops, row.first, redaction.masks)) != redaction.body:
-            raise _refusal(f"it would change the log of {name} in more than the old values, by its copy here")
+            raise _refusal(f"in this node's copy of the log of {name}, it would change more than the old values")
         approved = {at for before in earlier for at in statements_in(catalogue, before, row)}
         named.update(set(statements_in(catalogue, redaction, row)) - approved)
 

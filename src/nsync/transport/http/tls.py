@@ -166,7 +166,7 @@ def why_not_called(peer: Instance) -> Optional[str]:
     if url.scheme == "https" or is_loopback(url.hostname):
         return None
     return (
-        f"{peer.url} does not use TLS, and not on this host; {peer.organisation} has to give {peer.name} an https://"
+        f"{peer.url} does not use TLS, and is not on this host; {peer.organisation} has to give {peer.name} an https://"
         " URL in its manifest"
     )
 
@@ -185,8 +185,8 @@ def listener_context(me: Instance, certificate: Optional[Path], key: Optional[Pa
     if me.tls and pin(certificate) not in me.tls:
         raise ConfigError(
             f"[nsync] tls_cert = {certificate} has the pin {pin(certificate).hex()}, which its manifest does not have"
-            f" for {me.name}: no peer would trust it; it has {', '.join(listed.hex() for listed in me.tls)}. If"
-            " the certificate is new, run 'nsync init' to add its pin, and then reload the node"
+            f" for {me.name}: no peer would trust it; the manifest has {', '.join(listed.hex() for listed in me.tls)}."
+            " If the certificate is new, run 'nsync init' to add its pin, and then reload the node"
         )
     return server_context(certificate, key)
 

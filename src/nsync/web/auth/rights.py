@@ -275,7 +275,7 @@ class Call:
         if rse not in self.rights.rses_with_quota():
             rse_errors.refuse_foreign(self.rights.session, str(rse))
             seen = self.rights.rses()  # a private RSE gets the same answer as a mistyped one
-            unknown = "" if rse in seen else f"{rse_errors.unknown(str(rse), seen)} If it is a private one: "
+            unknown = "" if rse in seen else f"{rse_errors.unknown(str(rse), seen)} If it is a private RSE: "
             yield self.no_quota(str(rse), unknown)
 
     def no_quota(self, rse: str, before: str = "") -> AccessDenied:

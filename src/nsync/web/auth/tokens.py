@@ -110,7 +110,7 @@ def check(charter: Charter, me: Instance, token: str) -> Visitor:
             raise NotAuthorised("no valid key of a member has signed its certificate, or the certificate has expired")
         home = certificate.instance
         if home.name == me.name:
-            raise NotAuthorised("it is for users of other instances, and this is their own")
+            raise NotAuthorised("it is valid only at other instances, and this instance has issued it")
         claims = jwt.decode(
             token,
             jwt.Key.load(Ed25519PublicKey.from_public_bytes(certificate.public), _ALGORITHM),

@@ -89,7 +89,7 @@ def _lifetimes_of_files(session: Session, upload: Upload, missing: Missing, is_t
     # A trial leaves out the new rules of files that have lost theirs.
     with_rules = gained - _dids(missing.to_protect)
     # A rule that this upload makes has no id yet that a command could name.
-    elsewhere = f"choose another RSE than {upload.rse}, where each new rule gets a lifetime"
+    elsewhere = f"choose another RSE, since each new rule at {upload.rse} gets a lifetime"
     of_rules = [
         rule._replace(remedy=elsewhere) if rule.did in stored else rule
         for rule in lifetimes.of_last_rules(session, with_rules)

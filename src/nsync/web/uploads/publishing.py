@@ -177,8 +177,8 @@ def _refuse_unfit(session: Session, draft: Draft, released: Collection[DidName],
     # Its document would show their true names.
     if named := sorted(facts.withdrawn_files.intersection([*files, *(draft.coming or ())])):
         raise UnsupportedOperation(
-            f"{did} is not published with withdrawn files: {some_of(named)}; take them out of the folder, and"
-            " upload that with --replace"
+            f"{did} is not published with withdrawn files: {some_of(named)}; take them out of the folder, and upload it"
+            " again with --replace"
         )
     if (why := versions.why_not_public(session, did, draft.readable, files, released)) is not None:
         raise UnsupportedOperation(f"{did} is not published: {why}")

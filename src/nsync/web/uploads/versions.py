@@ -291,8 +291,8 @@ def in_containers(session: Session, record: DidName, document: Any) -> list[str]
             for container in public_containers.holding(tx, old):
                 if container not in has_new:
                     warnings.append(
-                        f"the PUBLIC container {container} contains the old version {old}; to replace that once this"
-                        f" one is PUBLIC, {public_containers.how_to_mend(tx, container, old, new)}"
+                        f"the PUBLIC container {container} contains the old version {old}; to replace it once the new"
+                        f" version is PUBLIC, {public_containers.how_to_mend(tx, container, old, new)}"
                     )
     return warnings
 

@@ -161,7 +161,7 @@ class Difference(NamedTuple):
         if self.standing == DRIFT:
             return self.why or self._repair_advice()
         if self.standing == UNHEARD and isinstance(self.fact, (Scope, Rse)) and self.what == MISSING:
-            return "scopes and RSEs stay shared when they are deleted here: make this one again in Rucio"
+            return "scopes and RSEs stay shared when they are deleted here: create it again in Rucio"
         if self.standing == UNHEARD and self.field == fields.OPENDATA and self.row is None:
             return "open data do not become drafts again: set the state once more in Rucio"
         assert self.wait is not None

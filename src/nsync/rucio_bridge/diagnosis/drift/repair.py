@@ -151,7 +151,7 @@ class Repair:
             if owner not in self._proxies:
                 reason = (
                     f"account {owner!r} made it here, in a scope of another instance. It is not shared, and may stay."
-                    " To be rid of this report, make it again in a scope of your own, and only then erase it"
+                    " To end this report, create it again in a scope of your own, and then erase the old DID"
                 )
                 yield did, reason + erasing.precondition(self.session, did)
         for fact in extra:

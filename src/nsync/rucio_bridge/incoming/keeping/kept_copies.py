@@ -210,7 +210,7 @@ def _release_from(session: Session, keeping: Keeping, did: str, only_withdrawn: 
     if not only_withdrawn and containers.is_taken_over(session, keeping):
         raise ConfigError(
             f"nothing is unlocked: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of its own"
-            f" that would lose the file. Unlock all of {keeping.scope}:{keeping.name}, or end that"
+            f" that would lose the file. Unlock all of {keeping.scope}:{keeping.name}, or remove that rule or parent"
         )
     session.execute(text(f"{_DETACH} {where}"), values)
     containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
