@@ -32,4 +32,4 @@ def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(te
         atlas.add_did("atlas", "own")
         said = nsync(atlas, "status", "--verbose").stdout
     assert "; 1 local change not published yet" in said.partition("\ncatching up: ")[2].splitlines()[0]
-    assert "a peer also appears to be behind by the changes that it has published itself" in said
+    assert "also counts the changes that a peer has published itself" in said

@@ -347,7 +347,7 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
     taking_back.withdraw("oops", with_content=True)
     if plan:
         taking_back.delete_files(plan)
-    assert not any("to withdraw," in line or "content is spared" in line for line in heard.lines)
+    assert not any("to withdraw," in line or "content is not withdrawn" in line for line in heard.lines)
     with atlas.bridge.database.reading() as tx:
         assert not any(shared in report.spared for report in withdrawn_data.report(tx, atlas.now_ms))
 

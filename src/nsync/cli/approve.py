@@ -40,8 +40,9 @@ def approve(
     Shows what you sign, and asks. More than half of the members must approve. Without a name, it
     lists the pending requests, each with its id and all that it changes.
 
-    A redaction is signed only if the logs here prove that it removes nothing but old values of that
-    organisation. Without --proposal, its other requests come first.
+    A redaction is signed only if the logs here prove that it removes nothing but old values of the
+    organisation that asks. If that organisation has other requests too, they are signed first,
+    unless you give --proposal.
 
     Exit codes: 0 done, 1 failed.
     """

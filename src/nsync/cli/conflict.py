@@ -32,10 +32,10 @@ LISTED_MAX = 3
 DETAILS_MAX = 50
 """Limits the facts that 'show' prints one by one. --json prints all."""
 _MERGE_HEADINGS = {
-    "values": "values that leave this Rucio, except those of private fields",
-    "content": "content that leaves with its metadata, as soon as the DID is public",
+    "values": "values that are shared with all members, except those of private fields",
+    "content": "content that is shared with its metadata, as soon as the DID is public",
     "parents": "shared collections in which it appears",
-    "rses": "RSEs whose replicas of these are published",
+    "rses": "RSEs whose replicas of these files are published",
     "replaced": "local values that the shared ones replace",
 }
 
@@ -85,7 +85,7 @@ def list_(all_: bool, json_: bool) -> None:
 
 
 @conflict.command(
-    short_help="Show those of one DID, scope, RSE or changeset in detail.",
+    short_help="Show the conflicts and parked rows of one item.",
     epilog=examples("nsync conflict show atlas.open:run1", "nsync conflict show 'atlas 12-40'"),
 )
 @click.argument("what", type=param_types.DATA_OR_NAME)
@@ -133,18 +133,19 @@ def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, jso
     """Write the part of the parked changeset WHAT that fits.
 
     The rows that do not fit, and those that depend on them, stay parked as 'WHAT rest'. Each is
-    written when its cause is gone. The node writes the others in one transaction, within 30 s.
+    written when its cause is gone. Within 30 s, the node writes the rows that fit, in one
+    transaction.
 
-    To show beforehand what would be written, the command does it and rolls it back. This takes
-    about 1 s for each 10000 files. On PostgreSQL the node and Rucio's writers wait only for the
-    same rows. On SQLite they wait for all of it.
+    To show beforehand what would be written, the command writes the rows and rolls them back. This
+    takes about 1 s for each 10000 files. On PostgreSQL the node and Rucio's writers wait only if
+    they need the same rows. On SQLite they always wait.
 
     WHAT can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
-    accepts the removal: it ends the report, and changes no data.
+    accepts the removal: 'nsync status' stops reporting it, and no data are changed.
 
     With --merge, WHAT is a shared DID (SCOPE:NAME) that is parked because a private DID here has
-    its name. The command shows what of the private one would leave this Rucio, and asks. The merge
-    cannot be undone.
+    its name. The command shows which data of the private DID would be shared, and asks for
+    confirmation. The merge cannot be undone.
 
     Exit codes: 0 done, 1 failed.
     """
@@ -224,8 +225,8 @@ def _merge(did: str, dry_run: bool, yes: bool, json_: bool) -> None:
 def publish(batch: str, yes: bool, json_: bool) -> None:
     """Publish local data again after another instance removed them.
 
-    WHAT is a name that 'nsync conflict list' shows, and ends with 'left'. The node publishes the
-    current rows.
+    WHAT is a name from 'nsync conflict list' that ends with 'left', such as 'cms 12-40 left'. The
+    node publishes these rows as they are now.
 
     WHAT can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
     restores its DIDs, its attachments and its state. It cannot bring lost bytes back.

@@ -33,8 +33,8 @@ def hide(did: str, yes: bool, json_: bool) -> None:
 
     It stays hidden, whatever others publish about it, until 'nsync did unhide'. The content of a
     hidden collection stays visible. Other instances are not affected. The command fails if a local
-    rule or collection needs the DID. It asks first if a local collection contains the DID through a
-    foreign one. For your own data, use 'nsync did withdraw'.
+    rule or collection needs the DID. It asks for confirmation if the DID is in a foreign collection
+    that is itself in a local one. For your own data, use 'nsync did withdraw'.
 
     Exit codes: 0 done, 1 failed.
     """
@@ -118,7 +118,8 @@ def _print_kept(kept_files: Iterable[KeptFile]) -> None:
 @yes_option("With --withdrawn: do not ask at a terminal before unlocking last copies.")
 @json_option()
 def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool, json_: bool) -> None:
-    """Unlock kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
+    """Unlock the copies that 'nsync did kept' lists. DIDS are files, or collections whose rules
+    keep files.
 
     The command first notifies the other holders, and reads another copy of each file from their
     storage.
@@ -154,10 +155,12 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool
 @json_option()
 def confirm(tapes: tuple[str, ...], yes: bool, json_: bool) -> None:
     """Verify your replicas whose rows were restored from a backup or from the log, so that the
-    intact ones count as copies again. Nothing is recalled from tape. If the node has not caught up
-    with a peer since the restore, it first asks whether to serve the backup as it is.
+    intact ones count as copies again. Nothing is recalled from tape. After a restore, readers are
+    refused until the node has caught up with a peer. If it has not, the command first asks whether
+    to show them the restored data anyway.
 
-    Exit codes: 0 all are confirmed, 1 failed or readers still wait, 4 some are not.
+    Exit codes: 0 all are confirmed, 1 failed or readers are still refused, 4 some are not
+    confirmed.
     """
     result = library.unconfirmed.confirm(library.mirrors.here().database, AskingOnStderr(yes), tapes)
     if json_:
@@ -227,8 +230,8 @@ def withheld(json_: bool) -> None:
     reason, and what to do.
 
     They stay unchanged in this Rucio, and other members still show what was shared before. Private
-    metadata and drafts are not listed. A mistyped option that withholds all new data is listed, and
-    so is the number of changes that the node has not read yet.
+    metadata and drafts are not listed. If a mistyped option of rucio.cfg stops all new data from
+    being shared, the list names it. It also counts the changes that the node has not read yet.
 
     Exit codes: 0 nothing is withheld, 1 failed, 4 something is.
     """

@@ -26,7 +26,7 @@ LISTED_MAX = 1000
 @click.command(epilog=examples("nsync diff", "nsync diff cms.open --repair"))
 @click.argument("scope", type=param_types.NAME, required=False)
 @click.option(
-    "--repair", is_flag=True, help="Write the catalogue's entries back into the rows of other instances' data."
+    "--repair", is_flag=True, help="Undo local changes of other instances' data, by writing the shared values again."
 )
 @click.option(
     "--keep-local-keys/--delete-local-keys",
@@ -39,12 +39,13 @@ LISTED_MAX = 1000
 def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, all_: bool, json_: bool) -> None:
     """Compare Rucio's tables with the shared namespace, everywhere or in SCOPE.
 
-    Private rows are not compared. Each difference is of one kind, and the first two are drift:
+    Private rows are not compared. Each difference is of one of these kinds, and the first two count
+    as drift for the exit code:
 
     \b
     drift        another instance's data were changed here; --repair undoes that
     unheard      changed without a trigger; 'nsync bridge audit' publishes it
-    unpublished  captured, and not published yet
+    unpublished  noticed by nsync, but not published yet
     outruled     lost a conflict, or waits for the home of the scope
     withheld     cannot be shared, or an option is mistyped; see 'nsync did withheld'
     kept         removed from the namespace, but still here; see 'nsync conflict list'

@@ -113,7 +113,7 @@ def download(
     to resume. Each missing file is reported with the cause.
 
     Exit codes: 0 all files are downloaded; 1 failed, a file is missing, a record is incomplete, or
-    its parts are left out; 2 wrong usage; 130 Ctrl-C.
+    its parts are left out (see --parts); 2 wrong usage; 130 Ctrl-C.
     """
     if not dids and not doi:
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)

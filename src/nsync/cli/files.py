@@ -77,7 +77,7 @@ def files(
     The URL is that of the best replica. Files without a replica are reported on standard error.
 
     Exit codes: 0 each file has a URL; 1 failed, a file has none, a record is incomplete, or its
-    parts are left out; 2 wrong usage.
+    parts are left out (see --parts); 2 wrong usage.
     """
     if tree is not None and json_:
         fail("use --fileset or --json, not both", exit_codes.USAGE)

@@ -26,12 +26,10 @@ if TYPE_CHECKING:
 )
 @click.option("--run-once", is_flag=True, help="Write all that the sidecar has now, show the status, and exit.")
 @click.option(
-    "--status", "only_status", is_flag=True, help="Show the lag, the daemons and what does not fit, and exit."
+    "--status", "only_status", is_flag=True, help="Show the lag, the daemons and what cannot be written, and exit."
 )
 @click.option("--compare", is_flag=True, help="Begin by comparing all foreign rows, which undoes local edits.")
-@click.option(
-    "--accept-restore", is_flag=True, help="Follow a restored sidecar even though it cannot get back all that it had."
-)
+@click.option("--accept-restore", is_flag=True, help="Go on although the sidecar has lost changes in a restore.")
 @click.option(
     "--sleep-time",
     type=click.IntRange(2, 86_400),
@@ -54,7 +52,7 @@ def follow(
 
     Exit codes: 0 stopped normally or up to date, 1 failed, 2 wrong usage. With --run-once or
     --status also 3 changes are not written yet, the sidecar's node is down, or --status finds no
-    daemon, 4 something does not fit.
+    daemon, 4 something cannot be written into this Rucio.
     """
     if only_status and (run_once or compare or accept_restore):
         raise click.UsageError("--status changes nothing, so it goes with no option that writes")
@@ -124,10 +122,8 @@ def _print(status: Status) -> None:
     if not status.has_run:
         click.echo("Nothing is written yet.")
     elif status.sidecar_has_gone_back:
-        click.echo("The sidecar has less than it had before, as after a restore, so nothing is written.")
-        click.echo(
-            "Run its node. If no peer has the rest any more, run: rucio-nsync-follow --run-once --accept-restore"
-        )
+        click.echo("The sidecar has fewer changes than it had before, as after a restore, so nothing is written.")
+        click.echo("Run its node. If no peer has the lost changes, run: rucio-nsync-follow --run-once --accept-restore")
     elif status.waits_for_sidecar:
         click.echo("The sidecar is catching up with its peers. Until then, only suspensions are written.")
     elif not status.is_behind:

@@ -44,12 +44,12 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
 @click.option(
     "--allow-removals", is_flag=True, help="Let a record remove files, addresses or its DOI from published data."
 )
-@click.option("--allow-corrections", is_flag=True, help="Give a shared file with another size or checksum a new DID.")
+@click.option("--allow-corrections", is_flag=True, help="Give a shared file a new DID if its bytes have changed.")
 @click.option("--republish", is_flag=True, help="Like --publish, but also publish SUSPENDED records.")
 @click.option(
     "--expand-indexes",
     is_flag=True,
-    help="Add the files that their indexes list to records that are already published.",
+    help="Extend records that are already published by the files that their index files list.",
 )
 @click.option(
     "--indexes",

@@ -141,9 +141,9 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
     It is no failure if a DID is skipped as a draft or by the selection, or if an RSE is left out
     whose files have other replicas. Each of these is reported.
 
-    Exit codes: 0 imported, 1 failed, 2 wrong usage, 3 some could not be read or are reopened: run
-    it again, 4 something is refused or incomplete, an option names what the source lacks, or
-    removals need approval, 5 the source does not answer, 130 interrupted.
+    Exit codes: 0 imported, 1 failed, 2 wrong usage, 3 some DIDs could not be read or are reopened
+    at the source (run it again), 4 something is refused or incomplete, an option names what the
+    source lacks, or removals need approval, 5 the source does not answer, 130 interrupted.
     """
     _check_usage(given, print_unit)
     options = _options(given)

@@ -35,13 +35,14 @@ def key() -> None:
     "--keep",
     type=param_types.POSITION,
     multiple=True,
-    help="Also accept what the old key signed up to SEQ:HASH, as --stolen lists it; may be repeated.",
+    help="Keep valid what the old key signed up to the log position SEQ:HASH, which --stolen lists; may be repeated.",
 )
 @click.option(
     "--drop",
     type=param_types.POSITION,
     multiple=True,
-    help="Take the position SEQ:HASH out of a revocation, as 'nsync charter show' lists it; may be repeated.",
+    help="Take the log position SEQ:HASH, from 'nsync charter show', out of the valid ones of a revoked key; may be "
+    "repeated.",
 )
 @signs
 def rotate(
@@ -57,15 +58,15 @@ def rotate(
 
     A node uses the new key within seconds after its key file is replaced. The old one is revoked
     when the node signs with the new one, and every peer has received all that the old one signed.
-    Until then the old key stays valid, and the same command revokes it later.
+    Until then the old key stays valid, and you must run this command again to revoke it.
 
-    If a wrong clock has dated a change far ahead ('stamp-ahead' in 'nsync status'), the old key
-    is revoked at once from before that change. The new key signs that change and all later ones
+    If a wrong clock has dated a change far ahead ('stamp-ahead' in 'nsync status'), the old key is
+    revoked at once, beginning with that change. The new key signs that change and all later ones
     again.
 
-    With --stolen, the old key is revoked immediately. The command shows each branch of its log
-    first. Without --stolen, --keep and --drop create no new key: they correct a revocation of your
-    organisation.
+    With --stolen, the old key is revoked immediately. The command first shows each branch
+    (competing continuation) of the key's log. If you give --keep or --drop without --stolen, no new
+    key is created: they correct an earlier revocation.
 
     Exit codes: 0 done, 1 failed, 3 the old key is not revoked yet.
     """
@@ -82,9 +83,9 @@ def rotate(
 def relist(public: str, signing: Signing, terminal: Terminal, json_: bool) -> None:
     """List a key of your organisation again, as an earlier manifest had it.
 
-    This restores a revocation that a later manifest has omitted. It also preserves the validity of
-    a key that only a replaced root key has listed. For a key that another instance of your
-    organisation has listed, it ends the problem listed-elsewhere. KEY is the public key, as in
+    This restores a revocation that a later manifest has omitted. It also keeps a key valid that
+    only a replaced root key has listed. And it confirms a key that another instance of your
+    organisation has listed, which ends the problem 'listed-elsewhere'. KEY is the public key, as in
     'nsync charter show'.
 
     Exit codes: 0 done, 1 failed.

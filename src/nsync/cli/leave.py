@@ -18,16 +18,16 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     """Leave the federation with this instance.
 
     What it has published stays in the Rucios of the others, unless you use --forget. It stays in
-    their logs in any case. Nothing changes in this Rucio, except that nothing is captured any more.
-    Let the node run until this command has ended.
+    their logs in any case. Nothing changes in this Rucio, except that its changes are no longer
+    shared. Let the node run until this command has ended.
 
     If this is your last instance, your organisation leaves too. It can never come back with the
-    same name or scope prefixes, and no heir can take over its data: see 'nsync charter roots'
-    first.
+    same name or scope prefixes, and no heir can take over its data afterwards. If one should, see
+    'nsync charter roots --help' first.
 
-    The command lists the public data that have no other verified copy before it asks. At the
-    end it says whether you may switch off the node, and the storage. If the node is still needed,
-    run it again after the other members have approved.
+    Before the command asks for confirmation, it lists the public data that have no other verified
+    copy. At the end it says whether you may switch off the node, and the storage. If the members
+    may need another signature from you, run this command again after they have approved.
 
     Exit codes: 0 done, 1 failed.
     """
@@ -37,9 +37,9 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     terminal.note(f"{departure.instance} has left. {departure.next_step}".rstrip())
     if departure.is_needed:
         terminal.note(
-            "Do NOT switch off permanently yet: the members that stay are not a majority, and may need another"
-            " signature. Keep the root key, rucio.cfg and the database, and run 'nsync leave' again when they have"
-            " approved."
+            "Do NOT switch off permanently yet: the members that stay are not a majority, and may need another "
+            "signature. Keep the root key, rucio.cfg and the database, and run 'nsync leave' again when they have "
+            "approved."
         )
     else:
         terminal.note(
@@ -50,6 +50,6 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
         terminal.note("All public data on your storage have a verified copy elsewhere.")
     else:
         terminal.note(
-            "KEEP THE STORAGE, unless you accept a loss: not all its public data are known to have a verified copy"
-            " elsewhere. At a member that stays, 'nsync copies --fewer-than 1' lists the data without one."
+            "KEEP THE STORAGE, unless you accept a loss: not all its public data are known to have a verified copy "
+            "elsewhere. At a member that stays, 'nsync copies --fewer-than 1' lists the data without such a copy."
         )

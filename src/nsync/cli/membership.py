@@ -101,8 +101,8 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--certificate",
             type=FILE,
-            help="A certificate in PEM to pin: that of the proxy, if no trusted CA has signed it, or the next one of"
-            " the node.",
+            help="A PEM certificate that peers shall accept (a pin): the proxy's, if no trusted CA has signed it, or "
+            "the node's next one.",
         ),
         click.option(
             "--proxy",

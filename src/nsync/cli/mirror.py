@@ -31,7 +31,7 @@ def mirror() -> None:
 
 @mirror.command(
     cls=SelectingCommand,
-    short_help="Copy public data to this instance, also later ones.",
+    short_help="Copy present and future public data to this instance.",
     epilog=examples(
         "nsync mirror add atlas.open:run1 10.5072/atlas.d1 --rse DISK",
         "nsync mirror add --organisation atlas --filter energy=8TeV --rse DISK",
@@ -77,7 +77,7 @@ def add(yes: bool, json_: bool, **typed: Any) -> None:
         as_json({"mirror": _as_json(report), "new": is_new, "added": added})
     else:
         datasets = counted(added, "dataset")
-        outcome = f"is added with {datasets}" if is_new else f"was there, and takes {datasets} more"
+        outcome = f"is added with {datasets}" if is_new else f"exists already, and gets {datasets} more"
         click.echo(f"mirror {name} {outcome}; 'nsync mirror list {name}' shows the progress")
         _print_problems(untold)
     if report.state == "stuck":
@@ -120,8 +120,8 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
     The command first notifies the other holders, and reads two other copies of each file from their
     storage. That takes about as long as the transfer did, and requires a running node.
 
-    Rucio's judge then removes their locks, and the reaper may delete the files unless another rule
-    protects them. A rule that somebody has locked stays.
+    Rucio's judge then removes the locks of the rules, and the reaper may delete the files unless
+    another rule protects them. A rule that somebody has locked stays.
 
     Exit codes: 0 done, 1 failed, 4 the mirror is removed, but locked rules stay.
     """
@@ -134,7 +134,9 @@ def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: 
     else:
         click.echo(f"mirror {name} is removed; Rucio's judge deletes its {counted(ended, 'rule')}")
     if locked:
-        warn(f"these rules stay, since somebody has locked them: {some_of(locked)}; 'rucio rule update' unlocks one")
+        warn(
+            f"these rules stay, since somebody has locked them: {some_of(locked)}; 'rucio rule update' can unlock them"
+        )
         raise SystemExit(exit_codes.ATTENTION)
 
 

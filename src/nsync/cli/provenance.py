@@ -93,8 +93,8 @@ def did_status(did: str, limit: int, verbose: bool, json_: bool) -> None:
 
     A member is "up to date" if no change of DID or of its content waits here, and the member
     reports that it has written them all into its Rucio. After 'nsync did redact', the output also
-    says who has removed the old values, and which are left. A --limit above 1000 also lets that
-    much content be compared row by row.
+    says who has removed the old values, and which are left. With a --limit above 1000, content of
+    up to that size is also compared row by row.
 
     Exit codes: 0 done, 1 failed, or the DID is not shared.
     """

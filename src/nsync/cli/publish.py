@@ -46,7 +46,8 @@ class _DryRun(Exception):
 @json_option()
 @click.argument("drafts", nargs=-1, required=True, type=param_types.DID)
 def publish(drafts: tuple[str, ...], include: tuple[str, ...], dry_run: bool, yes: bool, json_: bool) -> None:
-    """Make DRAFTS (SCOPE:NAME) PUBLIC at once and for ever, all of them or none.
+    """Make DRAFTS (SCOPE:NAME) PUBLIC together, all of them or none. Their names and metadata stay
+    in all members' logs for ever.
 
     Make the drafts with 'nsync upload --record'. To publish one folder in one step, use
     'nsync upload --publish' instead.
@@ -60,7 +61,7 @@ def publish(drafts: tuple[str, ...], include: tuple[str, ...], dry_run: bool, ye
     summary, and asks. If a draft changes after that summary, nothing is published.
 
     Other members get all these records in one changeset. 'nsync did status' tells the operator
-    where a record is in effect.
+    which members have a record.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

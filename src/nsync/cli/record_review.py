@@ -79,7 +79,7 @@ def show(record: UploadedRecord, yes: bool = False) -> None:
     _print(["Its document:"])
     _print(f"  {line}" for line in json.dumps(record.document, indent=2, ensure_ascii=False).split("\n"))
     if record.metadata:
-        _print(["Its metadata, for gaps in the document:", f"  {json.dumps(record.metadata, ensure_ascii=False)}"])
+        _print(["Its metadata, for missing keys:", f"  {json.dumps(record.metadata, ensure_ascii=False)}"])
     _print(["Its citation:", f"  {as_text(record.citation)}"])
     show_warnings(warnings_of(record))
     if is_public:

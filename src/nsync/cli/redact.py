@@ -53,7 +53,7 @@ def redact(
     json_: bool,
 ) -> None:
     """Remove the old open-data documents and JSON values of DIDS (SCOPE:NAME or a DOI) from the
-    logs of all members. Once they have voted, this cannot be undone.
+    logs of all members. Once a majority has approved, this cannot be undone.
 
     First correct or delete the value in your Rucio: a current value is never removed. Of a
     withdrawn or erased DID, all values are old. Names, columns, checksums and reasons stay in the
@@ -66,8 +66,8 @@ def redact(
     Your organisation has one redaction request at a time: a new one replaces the one that waits for
     votes. Late votes can still complete a request that is replaced or cancelled.
 
-    Exit codes: 0 done, 1 failed, 4 a value that was set without knowledge of the current one stays
-    in the logs, or a redacted one is current again.
+    Exit codes: 0 done, 1 failed, 4 a concurrent value (set at an instance that had not received the
+    current one) stays in the logs, or a redacted value is current again.
     """
     dialogue = AskingOnStderr(terminal.yes)
     if cancel:
@@ -149,7 +149,7 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
     for field in (quoted(field) for field in report.in_rows if field not in report.withheld):
         click.echo(f"this Rucio still has an old value in {field}; change or remove it in Rucio")
     for field in map(quoted, report.imported):
-        click.echo(f"the source of an import last had an old value in {field}; correct it there, or it comes back")
+        click.echo(f"an import's source still had an old value in {field}; correct it there, or it comes back")
     if report.is_erased:
         click.echo(f"{printable(str(did))} was erased, but members with a copy still have its old metadata.")
         click.echo(f"To remove that, its owner runs: nsync did withdraw {quote(str(did))}")

@@ -119,4 +119,4 @@ def _print_peers(report: StatusReport) -> None:
     if names:
         texts.progress_table(uneven, names).print("replication progress, as the peers last reported it")
         if any(name in home.peers and home.peers[name].state == "behind" for name, home in uneven.items()):
-            click.echo("a peer also appears to be behind by the changes that it has published itself since that report")
+            click.echo("'behind' also counts the changes that a peer has published itself since its last report")

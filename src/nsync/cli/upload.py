@@ -120,7 +120,11 @@ class _DryRun(Exception):
     help="The older version of the record, or 'none' to remove that link. Unchanged files are shared with it, not"
     " stored again. Implies --record.",
 )
-@click.option("--publish", is_flag=True, help="Close the record and make it PUBLIC, for ever. Implies --record.")
+@click.option(
+    "--publish",
+    is_flag=True,
+    help="Close the record, and publish it. Its names stay in all logs for ever. Implies --record.",
+)
 @click.option("--replace", is_flag=True, help="Replace and remove files of a draft without asking.")
 @click.option("--take-doi", is_flag=True, help="Move the DOI from a withdrawn record to this one.")
 @click.option("--dry-run", is_flag=True, help="Check and show the record with all its files, and change nothing.")
@@ -140,17 +144,18 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     not collide, and any file name works.
 
     With --predecessor, the record is a new version that stores only what has changed. When it
-    becomes PUBLIC, each of the two records leads to the other. Name it in each upload of a draft's
-    FILES: without it, the draft loses its predecessor, and stores all files itself.
+    becomes PUBLIC, each of the two records links to the other. Repeat --predecessor whenever you
+    upload the FILES of a draft again: otherwise the draft loses its predecessor, and stores all
+    files itself.
 
-    Without FILES, the record keeps its files. A SUSPENDED record is corrected in that way, without
-    --publish, and stays SUSPENDED. With its unchanged folder, it also gets back the true names
-    (original paths) of its files, if they were lost.
+    Without FILES, the record keeps its files. To correct a SUSPENDED record, leave out FILES and
+    --publish; it stays SUSPENDED. If it has lost the true names (original paths) of its files, give
+    its unchanged folder to restore them.
 
     All is checked before anything is stored. Secrets, and pointers of Git LFS or git-annex, are
-    always refused. Where data become public or shared, so are hidden files, links that leave the
-    folder, an --exclude that matches nothing, embargoes, lifetimes, and a document that counts more
-    files than the record has.
+    always refused. If the data become public or shared, the command also refuses hidden files,
+    links that leave the folder, an --exclude that matches nothing, embargoes, lifetimes, and a
+    document that counts more files than the record has.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

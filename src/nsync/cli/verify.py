@@ -116,8 +116,8 @@ def verify(
 ) -> None:
     """Verify this instance's copies of all public data, or of the named datasets.
 
-    It reads each file, and compares its checksums. Suspended data, mirrored data, kept copies
-    and the parts of a named record are included.
+    It reads each file, and compares its checksums. Suspended data, mirrored data, kept copies and
+    the records that are linked as parts of a named record are included.
 
     A missing, damaged or unreadable file is declared bad, and Rucio fetches it again. This happens
     only if a local rule locks the file, and another copy has just been read and found intact.
@@ -125,8 +125,8 @@ def verify(
     storage never counts as damage. Tape, and files without a checksum, are not verified.
 
     The results at shared RSEs are signed, and 'nsync copies' shows them everywhere. An interrupted
-    verification resumes when you restart it. Commands with the same data, --rse and --read share
-    the work.
+    verification resumes when you restart it. If several commands run at once with the same data,
+    --rse and --read, they share the work.
 
     Exit codes: 0 all files are intact (with --no-read: present), 1 failed, 3 files were left out,
     4 files are bad, 5 a storage system is down, 130 interrupted.

@@ -33,7 +33,7 @@ _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or i
     epilog=examples("nsync did withdraw --with-content atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"),
 )
 @click.argument("did", type=param_types.DID_OR_DOI, nargs=-1, required=True)
-@click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
+@click.option("--undo", is_flag=True, help="End the withdrawal, so that DID can be shared again.")
 @click.option(
     "--reason",
     type=param_types.TEXT,
@@ -65,11 +65,12 @@ def withdraw(
 
     The DID stays withdrawn until --undo. Its content is withdrawn too, unless that is in other open
     data or in a shared scope. Without --delete-files, the users of this Rucio can still read the
-    data. To suspend a record for them, run 'rucio opendata did update --state suspended DID'.
+    data, even after a suspension. To stop showing a record to them as PUBLIC, run 'rucio opendata
+    did update --state suspended DID'.
 
-    Members that have a copy, or have attached it, keep their rows and are notified. Published
-    names, checksums and metadata stay in the logs of all members. 'nsync did withdrawn' shows who
-    still holds the data.
+    Members that have a copy, or have attached the DID to a collection, keep their rows and are
+    notified. Published names, checksums and metadata stay in the logs of all members. 'nsync did
+    withdrawn' shows who still holds the data.
 
     --delete-files lists the files, and asks for confirmation. It does not delete files that other
     collections need.
@@ -143,7 +144,7 @@ def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Opt
             click.echo(f"to withdraw that content too, run: nsync did withdraw --with-content {join(map(str, dids))}")
     if deleted is not None:
         click.echo(f"marked for Rucio's reaper: {counted(deleted.replicas, 'replica')}, which no undo brings back")
-        click.echo("'nsync did withdrawn' names your RSEs until the reaper has deleted them")
+        click.echo("'nsync did withdrawn' names your RSEs until the reaper has deleted these replicas")
 
 
 def _print_undone(did: str, result: Withdrawn) -> None:
@@ -179,8 +180,9 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
 )
 @json_option()
 def withdrawn(check: Optional[str], json_: bool) -> None:
-    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace, with what each
-    other instance still holds of them. Also list what others have withdrawn and this Rucio holds.
+    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace, with the rows and
+    files that each other instance still has of them. Also list what others have withdrawn and this
+    Rucio still has.
 
     Exit codes: 0 done, 1 failed.
     """

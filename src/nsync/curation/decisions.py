@@ -56,8 +56,8 @@ def plan_merge(name: str) -> MergePlan:
 def merge(plan: MergePlan, dialogue: Dialogue) -> None:
     """Asks, and makes the private row the shared DID."""
     dialogue.confirm(
-        f"Merge your private {plan.twin.did} with the shared one? What this publishes of it stays in the logs of all "
-        "members for ever."
+        f"Merge your private {plan.twin.did} with the shared one? Whatever the merge publishes stays in the logs of "
+        "all members for ever."
     )
     bridge_of(config.read()).merge_twin(plan, wall_ms())
 
@@ -75,7 +75,7 @@ def removal_note(name: str) -> Optional[RemovalNote]:
 
 def accept_removal(note: RemovalNote, dialogue: Dialogue) -> None:
     """Ends the report about a record (R5.7)."""
-    dialogue.confirm(f"{note}. Accept this? 'nsync conflict publish' cannot restore it afterwards.")
+    dialogue.confirm(f"{note}. Accept this? 'nsync conflict publish' cannot restore the record afterwards.")
     operations.accept_removal(bridge_of(config.read()).database, note.record)
 
 

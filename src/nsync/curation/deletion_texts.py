@@ -42,7 +42,7 @@ def plan_lines(plan: DeletionPlan) -> Iterator[str]:
     for rule in plan.rules:
         yield f"rule to end: {rule.id} of {rule.account}, for {rule.did}"
     for transfer in plan.transfers:
-        yield f"transfer that may still write: {destination(transfer)}"
+        yield f"transfer that may still write a file: {destination(transfer)}"
     yield f"leaving the shared namespace: {counted(len(plan.leaving), 'DID')}"
     for account, rules in _grouped((rule.account, rule) for rule in plan.rules):
         yield f"to end: {counted(len(rules), 'rule')} of the account {account}"
@@ -53,7 +53,7 @@ def plan_lines(plan: DeletionPlan) -> Iterator[str]:
 def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
     """Yields what the deletion leaves, and whom else it concerns."""
     for did, reason in sorted(plan.choice.spared.items()):
-        advice = "" if reason in (deletion_plan.NOT_OWN, deletion_plan.TWIN) else "; name it too if it must go"
+        advice = "" if reason in (deletion_plan.NOT_OWN, deletion_plan.TWIN) else "; to delete it, name it too"
         yield f"{did} is not deleted, since it {reason}{advice}"
     for did in plan.affected:
         yield f"{did} loses some of these files; they are deleted even if another member uses them"
@@ -102,16 +102,16 @@ def _left_to_do(plan: DeletionPlan, deleted: DeletedFiles) -> list[str]:
         f"    {again}",
     ]
     if spared := deleted.newly_spared:
-        lines += [f"That spares {_some(spared)}. To delete these too, run:", f"    {_command(again, spared)}"]
+        lines += [f"That leaves out {_some(spared)}. To delete these too, run:", f"    {_command(again, spared)}"]
     return lines
 
 
 def _hindrances(kept_by: Collection[str], undeletable: dict[str, str]) -> Iterator[str]:
     if kept_by:
         yield (
-            f"these rules keep some of the files: {', '.join(kept_by)} (unlock a locked one, wait"
-            " for Rucio's judge after a detachment, and use 'nsync did release --last-copies' for what 'nsync did kept'"
-            " lists; the next run ends a new one)"
+            f"these rules keep some of the files: {', '.join(kept_by)} (if a rule is locked, unlock it; if you have "
+            "just detached the files, wait for Rucio's judge; if 'nsync did kept' lists them, run 'nsync did release "
+            "--last-copies'; if a rule is new, repeat this command)"
         )
     for rse, reason in undeletable.items():
         yield f"Rucio cannot delete the files at {rse}, since {reason}"
@@ -139,8 +139,8 @@ def refusal(tx: RucioTransaction, choice: DeletionChoice, reason: str) -> str:
     ]
     if secret := withdrawn.among(tx.connection, _to_unpack(choice, whole)):
         lines += [
-            f"The steps below would store the withdrawn {_some(sorted(secret))} again. If that must go too,"
-            " do not run them: repeat this command, and name it as well."
+            f"The steps below would store the withdrawn {_some(sorted(secret))} again. If that must be deleted too, "
+            "skip the steps, and add it to this command instead."
         ]
     holders = tx.rows.read_states({need.holder for need in whole.obstacles})
     if public := sorted(did for did, state in holders.items() if state.opendata == fields.PUBLIC):

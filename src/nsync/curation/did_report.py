@@ -364,7 +364,7 @@ def _known_effects(
     of_home = () if tx.charter.is_home(tx.me, did.scope) else (*OF_LOGS, Cause.AT_HOME)
     unsent = [str(wait) for wait in waits if _keeps_from_peers(wait) or wait.cause in of_home]
     unsent += [
-        f"a change of {found.fact} that was made here waits, or is overruled"
+        f"a change of {found.fact} that was made here waits for the home of its scope, or has lost a conflict"
         for found in differences
         if _is_outruled(found)
     ]

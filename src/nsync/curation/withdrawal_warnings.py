@@ -91,8 +91,8 @@ def may_return(tx: RucioTransaction, spared: Mapping[Did, str]) -> Iterator[str]
         by_reason.setdefault(spared[did], []).append(str(did))
     for why, dids in by_reason.items():
         yield (
-            f"some of its content is spared, since it {why}: {some_of(dids)}. It is not shared now, but can be"
-            " published with that; name it too if it must go"
+            f"some content is not withdrawn, since it {why}: {some_of(dids)}. That content is not shared now, but can "
+            "still be published later. To prevent that, add its DIDs to this command"
         )
 
 
@@ -117,7 +117,7 @@ def about_archives(tx: RucioTransaction, left: set[Did], links: Collection[Const
 def still_shown(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> Iterator[str]:
     """Says what readers get of withdrawn DIDs until the operator acts."""
     if not running_nodes.any_works(tx.connection, now_ms):
-        yield "no node is working here, so other members show the data until one does; see 'nsync status'"
+        yield "no node is working here, so other members show the data until your node works again; see 'nsync status'"
     links = [key for about in tx.catalogue.about(dids).values() for key in about.slots if isinstance(key, Attachment)]
     links += own_content.attachments_ever(tx, list(dids))  # no log has the links of a file that never left
     for record, children in sorted(children_by_parent(links).items()):
@@ -126,10 +126,10 @@ def still_shown(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> Ite
         for did in sorted(children.intersection(dids)):
             finding = f"the shared document of {record} still has the name of {did}"
             if names.lists(did.name):
-                yield f"{finding}; take it out of 'files' there, or at the source of the import"
+                yield f"{finding}; take it out of the document's 'files' (if imported, at the source)"
             elif did.name in names.stored:
                 option = "--record" if _is_suspended(tx, record) else "--publish"
-                yield f"{finding}; to remove it after the detachment, run: nsync upload {option} {quote(str(record))}"
+                yield f"{finding}; detach the file, and then run: nsync upload {option} {quote(str(record))}"
 
 
 def _is_suspended(tx: RucioTransaction, record: Did) -> bool:
@@ -144,7 +144,7 @@ def same_bytes(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
         try:
             others = _contents(tx, _shared_files(tx, scope, {file.size for file in named.values() if file.size}))
         except time_budget.OutOfTime:
-            yield f"cannot tell whether other files in {scope} have the same bytes; check earlier records"
+            yield f"cannot tell whether other files in {scope} have the same bytes; check the record's other versions"
             continue
         for did, file in sorted(named.items()):
             if copies := sorted(str(other) for other in others if other != did and _is_same(file, others[other])):
@@ -183,8 +183,8 @@ def still_detached(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]
     private = twins.among(tx, {*dids, *(link.parent for link in stated)})
     for did in sorted(private.intersection(dids)):
         yield (
-            f"{did} {TWIN}. The undo does not bring back the shared one; attaching this one to open data would publish"
-            " its metadata, content and replicas"
+            f"{did} {TWIN}. The undo does not bring back the shared DID; attaching the private DID to open data would "
+            "publish its metadata, content and replicas"
         )
     stated = {link for link in stated if private.isdisjoint((link.parent, link.child))}
     children = children_by_parent(stated.difference(tx.rows.links_of(dids)))

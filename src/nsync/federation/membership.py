@@ -163,7 +163,7 @@ def _first_documents(site: InstanceSetup, federation: Optional[str], organisatio
         site.dialogue.note(f"This founds a new federation. The keys in {site.files.directory} were used in {name!r}.")
     elif others := sorted(staying - {organisation["name"]}):
         site.dialogue.warn(
-            f"the same root key and options found the earlier federation {name!r} again, so nodes of "
+            f"the same root key and options create the earlier federation {name!r} again, so nodes of "
             f"{', '.join(others)} that still run will exchange data with this one. For a new federation, add "
             f"--federation {quote(f'{name}-2')}"
         )
@@ -219,10 +219,10 @@ def _confirm_line(mine: KnownDocuments, theirs: KnownDocuments, dialogue: Dialog
     for member in mine.current_version().present:
         there = theirs.member(member.name)
         if there is None or there.has_left:
-            dialogue.warn(f"{member.name} is not a member by the charter that this invitation names")
+            dialogue.warn(f"{member.name} is not a member in the charter that this invitation names")
         elif there.roots != member.roots:
             roots = ", ".join(sorted(root.hex() for root in there.roots))
-            dialogue.warn(f"{member.name} has OTHER ROOT KEYS by the charter that this invitation names: {roots}")
+            dialogue.warn(f"{member.name} has OTHER ROOT KEYS in the charter that this invitation names: {roots}")
     dialogue.confirm(
         f"Leave version {mine.charter().version} of the charter for version {theirs.charter().version} of another "
         "line, which competes with yours? You then trust the inviting member about who the members are."

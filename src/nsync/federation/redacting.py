@@ -117,7 +117,7 @@ def _differences(catalogue: Catalogue, values: Sequence[OldValue]) -> Iterator[s
                 kept, document = fingerprints.of_keys(did, shown), read_as_stored(slot.value)
                 text = ", ".join(f"{name}: {written(document[name])}" for name in own if own[name] != kept.get(name))
             cut = "..." if len(text) > VALUE_CHARS_MAX else ""
-            yield f"{key}: {text[:VALUE_CHARS_MAX] or 'NOTHING, since all of it is still shown'}{cut}"
+            yield f"{key}: {text[:VALUE_CHARS_MAX] or 'NOTHING, since all of it is still current'}{cut}"
 
 
 def cancel(dry_run: bool, signing: Signing, dialogue: Dialogue) -> Sequence[str]:
@@ -288,7 +288,8 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
     if plan.dropped:
         yield (
             "this REPLACES your redaction request that waits for votes, and drops its redaction of "
-            f"{_some_of(plan.dropped)}. To keep that, name those too, or wait for the votes. {_LATE_VOTES}"
+            f"{_some_of(plan.dropped)}. To keep that redaction, add those DIDs to this command, or wait for the "
+            f"votes. {_LATE_VOTES}"
         )
     if plan.concurrent:
         yield (
@@ -298,7 +299,8 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
     if plan.repeated:
         yield (
             f"the CURRENT value of {_some_of(plan.repeated)} repeats what an earlier redaction has removed, and stays "
-            "in the logs. The old value may be your correction. Correct the current one first"
+            "in the logs. First set a harmless value in Rucio: the old value that this request removes may be your "
+            "earlier correction"
         )
     if plan.in_rows:
         yield f"a redaction does not change your own Rucio, which still has an old value in {_some_of(plan.in_rows)}"
@@ -306,8 +308,8 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
         yield f"nothing is removed of {_some_of(plan.unchanged)}; to remove a current value, correct it in Rucio first"
     if plan.imported:
         yield (
-            f"the source of an import last had an old value of {_some_of(plan.imported)}; correct it there, since an"
-            " import writes a deleted value again"
+            f"at the last import, the source still had an old value of {_some_of(plan.imported)}; correct it there, "
+            "since an import writes a deleted value again"
         )
     if plan.erased:
         yield (

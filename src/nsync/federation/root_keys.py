@@ -186,9 +186,9 @@ def _require_vote(
         if roots.STOLEN in entries_of(charter)[organisation]:
             options += " --stolen"
         raise ConfigError(
-            "a proposal needs the present root key of a member, and root.key here is not one. Move yours there, or add"
-            " --export FILE if it is offline. If it is lost, ask another member to run the line below, and then run"
-            f" your command again:\n  nsync charter roots {organisation} {options}"
+            "a proposal needs the present root key of a member, and root.key here is not one. Move your root key to "
+            "root.key, or add --export FILE if that key is offline. If it is lost, ask another member to run the line "
+            f"below, and then run your command again:\n  nsync charter roots {organisation} {options}"
         )
 
 

@@ -139,9 +139,9 @@ def check_competing(
                 dialogue.warn(f"{text}. Nobody may sign that other version any more, or the federation SPLITS")
             else:
                 raise ConfigError(
-                    f"nothing is signed: {text}. If both got a majority, the federation would split. Wait until that"
-                    " one is in effect, and run this again. If it will never be, agree with all members that nobody"
-                    " signs it any more, and add --sign-both"
+                    f"nothing is signed: {text}. If both got a majority, the federation would split. Wait until that "
+                    "other version is in effect, and run this again. If it is abandoned, agree with all members that "
+                    "nobody signs it any more, and add --sign-both"
                 )
 
 

@@ -44,7 +44,7 @@ def find(settings: Settings, stolen: bool, dialogue: Dialogue) -> Optional[WayBa
     if others_ahead:
         dialogue.warn(
             f"a wrong timestamp of {' and '.join(others_ahead)} is applied here, and the changes of the new key would "
-            "be dated after it. Let them run this command first, or repeat it after them"
+            "be dated after it. Ask the operators there to run this command first, or run it again after they have"
         )
     return way
 

@@ -23,8 +23,8 @@ OF_SHARING = ("private_metadata", "publish_max", "rse_expression", "shared_scope
 _OF_VISITORS = ("guest_requests_per_s", "guest_requests_at_once", "public_requests_per_s", "public_requests_at_once")
 _MEANWHILE = {
     **dict.fromkeys(OF_SHARING, WAITING),
-    **dict.fromkeys((*_OF_VISITORS, "server_threads"), "until then its value can only lower the default"),
-    **dict.fromkeys(("readers_tls_cert", "readers_tls_key"), "until then readers_listen stays closed"),
+    **dict.fromkeys((*_OF_VISITORS, "server_threads"), "meanwhile it can only lower the default limit"),
+    **dict.fromkeys(("readers_tls_cert", "readers_tls_key"), "meanwhile readers_listen stays closed"),
 }
 """All limiting options, each with what holds while it is misread."""
 

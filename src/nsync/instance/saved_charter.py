@@ -69,7 +69,7 @@ def discard(key_file: Path) -> None:
         anchor_file(key_file).unlink(missing_ok=True)  # first, since it names one of the documents
         documents_file(key_file).unlink(missing_ok=True)
     except OSError as error:
-        LOG.warning("the charter of the earlier federation stays beside the key: %s. Remove it", error)
+        LOG.warning("the charter of the earlier federation cannot be deleted: %s. Delete that file yourself", error)
 
 
 def restore(engine: Engine, key_file: Path) -> None:

@@ -56,8 +56,8 @@ def branched_logs(subject: Subject) -> Iterator[Fault]:
     if signed_elsewhere:
         choices = " ".join(_choice(branch, signed_elsewhere) for branch in signed_elsewhere)
         yield Fault(
-            f"another database has signed as {me.name}: this one before a restore, a copy of it, or a thief's. All "
-            f"that it has signed is in effect, here and at the peers. {choices} To keep all changes: "
+            f"another database has signed as {me.name}: your own before it was restored, a copy of yours, or that of "
+            f"a thief. All that it has signed is in effect, here and at the peers. {choices} To keep all changes: "
             "'nsync key rotate'",
             "nsync key rotate",
             names_fix=True,
@@ -90,7 +90,7 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
         if not log.refused or Branches(subject.connection, charter).is_finished(log.author):
             continue
         text, author = f"nothing more of {name} is applied: {log.refused}", charter.by_author(log.author)
-        cure = "'nsync key rotate', with --stolen unless one of its own programs has signed that"
+        cure = "'nsync key rotate', with --stolen unless one of its own programs has signed the refused changeset"
         if author is None:
             yield Fault(text)
         elif author.name == me.name:
@@ -134,7 +134,7 @@ def conflicts(subject: Subject) -> Iterator[Fault]:
             by_who.setdefault((me,) if me in conflict.who else conflict.who, []).append(conflict)
         for who, alike in by_who.items():
             first, names = alike[0], list(dict.fromkeys(conflict.subject for conflict in alike))
-            finding = f"changes of {some_of(names)} conflict, and this rule has decided: {first.conflict.rule}"
+            finding = f"changes of {some_of(names)} conflict, and this merge rule has decided: {first.conflict.rule}"
             advice = f"To do at {' or '.join(who)}, for {first.subject}: {first.conflict.resolve}"
             if who:
                 yield Fault.advising(finding, advice, things=len(alike), who="" if me in who else who[0])
@@ -212,8 +212,8 @@ def _leak_fault(leak: Leak) -> Fault:
         return Fault.advising(
             f"{leak.did}: an earlier nsync shared it and its content as open data, under the name of an erased record",
             "The node removes it from the shared namespace, but others may have copies. A withdrawal asks them to "
-            "delete these, and those of the erased record too. To spare that record, withdraw each DID in it instead "
-            "(docs/operator/upgrading.md)",
+            "delete these copies, and also their copies of the erased record. To leave those alone, withdraw each DID "
+            "of the content instead (docs/operator/upgrading.md)",
             f"nsync did withdraw {did}",
         )
     return Fault.advising(

@@ -57,7 +57,7 @@ def stalled(subject: Subject) -> Iterator[Fault]:
     else:
         silent_s = subject.summary.seen_s if subject.summary.is_stalled else None
     if silent_s is not None:
-        why = (_unless_ahead(subject) if subject.live is None else "") or "; its log says why"
+        why = (_unless_ahead(subject) if subject.live is None else "") or "; its log output says why"
         yield Fault(f"it runs, but has written nothing to the database for {age(silent_s)}{why}")
 
 
@@ -165,11 +165,11 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
         newest = names.instance(subject.settings.charter, me.name).key
         yield Fault.advising(
             f"nothing is published: the key on this host is revoked, and {me.name} has the newer key {newest.hex()}",
-            "Put that into the file that [nsync] key names; a running node takes it by itself. Only if it is lost:"
-            " 'nsync key rotate'",
+            "Copy the newer private key to the file that [nsync] key names; a running node loads it automatically. "
+            "Only if that key is lost, run 'nsync key rotate'",
         )
     elif subject.settings.charter.key_of(me.author) is None:
-        yield Fault("nothing is published until the node has put the manifest with the key on this host in effect")
+        yield Fault("nothing is published until the node has read the new manifest, which lists the key on this host")
 
 
 def old_keys(subject: Subject) -> Iterator[Fault]:
@@ -183,7 +183,9 @@ def old_keys(subject: Subject) -> Iterator[Fault]:
     if newest == me.key:
         yield Fault(text)
     else:  # here a plain rotation would revoke the new key
-        text += f", and this host does not have the new one, {newest.hex()}. Give its file to the node; that is FILE"
+        text += (
+            f", and this host does not have the new one, {newest.hex()}. Give that key to the node; FILE is its file"
+        )
         yield Fault(text, "nsync key rotate --to FILE")
 
 
@@ -194,7 +196,7 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
     for member in known_documents.charter().organisations if len(known_documents) else ():
         if not needs_manifest(known_documents, member.name):
             continue
-        text = f"the replaced root keys of {member.name} can still add keys to it until a new one signs a manifest"
+        text = f"the replaced root keys of {member.name} can add keys to it until a new root key signs a manifest"
         key_owner = heir_of(known_documents, member.name) or member.name
         if key_owner == own_organisation and has_new_heir(known_documents, member.name):
             yield Fault.advising(
@@ -211,13 +213,13 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
             keys = " ".join(f"--root {root.hex()}" for root in sorted(member.roots))
             if len(member.roots) == 1:
                 yield Fault.advising(
-                    text, "KEY is the file of that key", f"nsync charter roots {member.name} --root KEY"
+                    text, "KEY is the file of the new root key", f"nsync charter roots {member.name} --root KEY"
                 )
             else:
-                advice = "Give the file of one of them in place of its public key"
+                advice = "In the command, replace one of the public keys by the file of its private key"
                 yield Fault.advising(text, advice, f"nsync charter roots {member.name} {keys}")
         else:
-            yield Fault.advising(text, f"That is the task of {key_owner}", who=key_owner)
+            yield Fault.advising(text, f"{key_owner} has to sign that manifest", who=key_owner)
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
@@ -240,8 +242,9 @@ def other_lines(subject: Subject) -> Iterator[Fault]:
         )
     else:
         advice = (
-            "Agree with the members on one line. Each member that reports this then joins with a new invitation from"
-            " that line. If the members did not sign both lines, a root key is misused"
+            "Agree with the members on one line (series of versions). Each member that reports this problem then "
+            "joins again, with a new invitation from that line. If the members did not sign both lines, a root key is "
+            "misused"
         )
     yield Fault.advising(text, advice)
 
@@ -382,4 +385,4 @@ def waiting_documents(subject: Subject) -> Iterator[Fault]:
     elif not subject.summary.runs:
         yield Fault(f"{text}, since it is not running", "nsync serve")
     else:
-        yield Fault.advising(text, "It does so within seconds; otherwise its log says why", "nsync status")
+        yield Fault.advising(text, "This takes seconds; if not, the node's log output says why", "nsync status")

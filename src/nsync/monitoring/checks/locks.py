@@ -27,7 +27,9 @@ def held_locks(subject: Subject) -> Iterator[Fault]:
         try:
             holder = lock_holders.of_rows(connection, settings.charter, settings.me, batch)
         except DBAPIError as error:  # as with a role that may only read
-            yield Fault(f"cannot tell who locks rows of {batch}, since this cannot lock them: {first_line(error)}")
+            yield Fault(
+                f"cannot tell who locks rows of {batch}, since this check cannot lock them: {first_line(error)}"
+            )
             return
         if holder is not None:
             yield _fault(holder, f"a row of {holder.table} that the changeset {batch} needs")

@@ -93,7 +93,7 @@ def targets(connection: Connection, settings: PublicSettings, egress: EgressProx
         if not settings.probe_interval_s:
             found[name] = Reach(UNCHECKED, "[nsync] probe_interval is 0")
         elif is_test_system and not is_loopback(urlsplit(target.url).hostname):
-            found[name] = Reach(UNCHECKED, "an instance on loopback calls no other host")
+            found[name] = Reach(UNCHECKED, "this instance has a loopback address, so it calls no other host")
     return found
 
 

@@ -30,8 +30,8 @@ def unfinished(subject: Subject) -> Iterator[Fault]:
         return
     if failed := blanking.progress(subject.connection).failed:
         yield Fault.advising(
-            f"the values of {counted(len(failed), 'segment')} are not removed here, since the approved request does not"
-            " fit the log; the node's log names them",
+            f"the values of {counted(len(failed), 'segment')} are not removed here, since the approved request does "
+            "not fit the signed log; the node's log output names them",
             "The owner of the DIDs has to run 'nsync did redact' again",
         )
 
@@ -49,8 +49,8 @@ def remaining_values(subject: Subject) -> Iterator[Fault]:
     withdrawn = withdrawals.covering(catalogue, dids - catalogue.entries(dids).keys())
     if withdrawn and (remaining := coverage.of(catalogue, known, withdrawn.keys()).remaining):
         text = (
-            "a further old value of a withdrawn DID stays in the logs, and may repeat the redacted one:"
-            f" {some_of(list(map(str, remaining)), NAMED_MAX)}"
+            "a further old value of a withdrawn DID stays in the logs, and may contain the text that you have "
+            f"redacted: {some_of(list(map(str, remaining)), NAMED_MAX)}"
         )
         if open_orders.cancellable(known, home) is not None:
             text += ". First wait for the votes on your last redaction, since a new one replaces it"
@@ -70,11 +70,11 @@ def withheld_values(subject: Subject) -> Iterator[Fault]:
     covered = coverage.of(catalogue_of(subject.connection, known), known, dids).covered
     if found := coverage.withheld_in(covered, rows):
         text = (
-            "this Rucio withholds a value in a redacted field, which may repeat the redacted one:"
-            f" {some_of(list(map(str, found)), NAMED_MAX)}"
+            "this Rucio withholds a value in a redacted field, which may contain the redacted text: "
+            f"{some_of(list(map(str, found)), NAMED_MAX)}"
         )
         yield Fault.advising(
-            printable(text), "Give it a harmless value in Rucio, and do not allow it", things=len(found)
+            printable(text), "Set a harmless value in Rucio, and do not allow the withheld one", things=len(found)
         )
 
 

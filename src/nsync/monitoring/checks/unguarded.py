@@ -23,8 +23,8 @@ def held_records(subject: Subject) -> Iterator[Fault]:
     if held := waiting_states.held(subject.connection):
         named = some_of(sorted(map(str, held)))
         yield Fault.advising(
-            f"Rucio's public route would list data that you have not published through {named}; 'nsync explain DID'"
-            " names them",
+            f"not made PUBLIC here: {named}. Otherwise Rucio's /opendata/public would list data in them that you have "
+            "not published; 'nsync explain DID' names these data",
             _LOAD,
             things=len(held),
         )

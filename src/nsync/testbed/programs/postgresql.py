@@ -100,7 +100,10 @@ def make_plan(directory: Path, settings: Mapping[str, str], is_temporary: bool =
         os.chown(directory, user.uid, user.gid)
     binaries = find_binaries()
     if not user.can(str(binaries / "initdb"), "--version"):
-        raise NoServer(f"the user that is to run PostgreSQL cannot run {binaries / 'initdb'}; {WAY_OUT}")
+        raise NoServer(
+            f"PostgreSQL's user (you, or under root 'postgres' or 'nobody') cannot run {binaries / 'initdb'}; check "
+            "its permissions and those of its directories, or name another directory in NSYNC_PG_BIN"
+        )
     all_settings = {**SETTINGS, **settings, "unix_socket_directories": str(directory)}
     return ServerPlan(str(binaries), str(directory), user.uid, user.gid, all_settings, is_temporary)
 
