@@ -66,4 +66,4 @@ def test_the_text_has_the_address_and_no_private_key_and_warns_of_a_mistyped_one
     assert "someone@" not in done.stdout + done.stderr
     assert f"root://{site.scope}.example.org:1094//eos/open" in done.stdout
     assert "hush" not in done.stdout
-    assert "withhold reviewer_mail until you decide: reviewer_mial" in done.stderr
+    assert "withhold reviewer_mail from the peers until you decide: reviewer_mial" in done.stderr
