@@ -121,7 +121,7 @@ def test_what_nobody_may_say_is_void() -> None:
     found = explain(reader, did("d1"), [RuledStatement(slot, Ruling(VOID, "the grant was revoked"))], {}, [])
     assert [line.standing for line in found.lines] == ["without effect: the grant was revoked"]
     assert found.shows == "not in the shared namespace"
-    assert found.changes == ("an instance with the right to do so publishes it again, having seen these changes",)
+    assert found.changes == ("its owner, or an instance with a grant, publishes it again, after it has these changes",)
 
 
 def test_what_another_rule_hides_is_told_with_its_conflict() -> None:

@@ -310,9 +310,9 @@ class _Explaining:
         if home is not None and any(statement.ruling.validity == WAITING for statement in self.statements):
             actions.append(f"{home} acknowledges what waits")
         if not self.statements:
-            actions.append("an instance with the right to do so publishes it")
+            actions.append("its owner, or an instance with a grant, publishes it")
         elif not self.maximal_slots:
-            actions.append("an instance with the right to do so publishes it again, having seen these changes")
+            actions.append("its owner, or an instance with a grant, publishes it again, after it has these changes")
         elif isinstance(self.key, Attribute):
             actions.append(f"{self._who_can_replace(home)} sets another value, having seen this one")
         else:

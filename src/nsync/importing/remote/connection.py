@@ -249,7 +249,9 @@ def _parsed(text: bytes | bytearray, path: str, keys: set[str]) -> Any:
     try:
         value = json.loads(text)
     except (ValueError, RecursionError) as error:
-        raise UnsureAnswer(f"the answer to {path} is not complete JSON") from error
+        raise UnsureAnswer(
+            f"the source's answer to {path} is cut off or no JSON; check the source and any proxy"
+        ) from error
     if keys and not (isinstance(value, dict) and value.keys() >= keys):
         raise UnsureAnswer(f"the answer to {path} is not Rucio's: it should have {', '.join(sorted(keys))}")
     return value

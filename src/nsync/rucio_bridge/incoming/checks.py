@@ -170,7 +170,7 @@ class EntryChecks:
             return problem
         clash = f"this Rucio has a private scope of that name, which belongs to the account {owner.external}"
         if accounts.is_proxy(self.session, owner):
-            clash = f"here it still has DIDs from an earlier home, and belongs to the account {owner.external}"
+            clash = f"here that scope still has DIDs of its former owner, and belongs to the account {owner.external}"
         account = account_of(home.name)
         hand_over = release.how_to_give_scope(local, account)
         if accounts.read_account(self.session, home.name) is None:

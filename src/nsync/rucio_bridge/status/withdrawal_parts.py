@@ -56,7 +56,7 @@ DESCRIPTIONS = {
     LEAVES: "withdrawn content leaves",
     EMPTIED: "a collection leaves after its content",
     RETURNS: "withdrawn content returns",
-    PUBLIC_AGAIN: "a collection becomes public again after its content",
+    PUBLIC_AGAIN: "a collection becomes public again once its content is shared again",
 }
 REMOVED_LEAVES = "erased or detached content leaves"
 """The description of LEAVES where nothing is withdrawn."""

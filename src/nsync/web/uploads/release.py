@@ -53,7 +53,9 @@ def reviewed() -> dict[DidName, str]:
     """Returns the records of the present request, each with its digest. Raises InvalidObject."""
     given = request.body().get("digests")
     if not isinstance(given, dict) or not 0 < len(given) <= RECORDS_MAX:
-        raise InvalidObject(f"digests should be an object with the digests of 1 to {RECORDS_MAX} reviewed records")
+        raise InvalidObject(
+            f"digests should map 1 to {RECORDS_MAX} DIDs to the digest that the POST has returned for each"
+        )
     if not all(isinstance(digest, str) for digest in given.values()):
         raise InvalidObject("each digest should be a text")
     return {_did_in(did): digest for did, digest in given.items()}
