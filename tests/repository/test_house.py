@@ -139,6 +139,7 @@ _ABOUT_SECRETS = {
     "src/nsync/cli/charter.py",
     "src/nsync/instance/config.py",
     "src/nsync/instance/option_table.py",
+    "src/nsync/monitoring/checks/federation.py",
     "src/nsync/records/doubts.py",
     "src/nsync/records/secret_files.py",
     "src/nsync/signing.py",

@@ -434,7 +434,7 @@ def test_a_local_dataset_stays_attached_while_rules_above_lock_what_is_in_it(sql
     assert cms.query("SELECT 1 FROM dataset_locks") == []
     ((fact, reason),) = repair_all(cms).left.items()
     assert str(fact) == "cms.private:mine in atlas:c"
-    assert "local locks hold" in reason
+    assert "local locks use" in reason
     assert cms.query("SELECT child_name FROM contents WHERE name = 'c'") == [("mine",)]
 
 

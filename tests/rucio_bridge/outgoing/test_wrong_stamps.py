@@ -129,7 +129,7 @@ def test_the_way_back_changes_no_row_and_states_everything_again(either):
     (own,), (theirs,) = problems(cms), problems(atlas)
     assert own.instance == theirs.instance == "cms"
     assert "the cure" in own.text
-    assert "stamped 2024-11-" in theirs.text
+    assert "the timestamp 2024-11-" in theirs.text
 
     rows, catalogue = rucio_rows(cms), cms.catalogue()
     go_back(either, cms)
