@@ -185,6 +185,8 @@ class ImportHistory:
     def upgrade(self) -> None:
         """Migrates what `round_of` has stored."""
         self._home.edit("DROP TABLE nsync_redacted")
+        self._home.edit("ALTER TABLE nsync_unwritten DROP COLUMN is_postponed")
+        self._home.edit("ALTER TABLE nsync_conflict DROP COLUMN loser_id")
         self._home.edit(_SET_REVISION, revision="0018")
         migrations.upgrade(self._home.engine)
 
